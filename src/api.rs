@@ -13,6 +13,7 @@ pub mod events;
 mod gpus;
 #[doc(hidden)]
 pub mod history;
+pub(crate) mod json;
 pub(crate) mod lending;
 pub(crate) mod maintenance;
 #[doc(hidden)]

@@ -72,6 +72,7 @@ use std::process::ExitCode;
 
 use clap::error::{ContextKind, ErrorKind};
 use clap::{ArgMatches, Args as _, CommandFactory as _, FromArgMatches as _, Subcommand};
+use futures::future::LocalBoxFuture;
 
 use self::args::Globals;
 use self::exit::{Exit, Failure};
@@ -385,7 +386,7 @@ fn dispatch(
         Command::Reclaim(args) => wait(lend::reclaim(args, &globals.client()?, printer)),
         Command::Release(args) => wait(hold::release(args, &globals.client()?, printer)),
         Command::Remove(args) => wait(remove::run(args, &globals.client()?, printer)),
-        Command::Rerun(args) => wait(Box::pin(rerun::run(args, line, globals, printer))),
+        Command::Rerun(args) => wait(rerun::run(args, line, globals, printer)),
         Command::Reserve(args) => wait(reserve::run(args, &globals.client()?, printer)),
         Command::Revoke(args) => wait(revoke::run(args, &globals.client()?, printer)),
         Command::Run(args) => submit(args, |_| {}),
@@ -421,6 +422,11 @@ fn dispatch(
 
 /// Runs a command that talks to the daemon.
 fn wait(command: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, Failure> {
+    block_on(Box::pin(command))
+}
+
+/// This function is not generic, so tokio's scheduler is compiled once for all commands.
+fn block_on(command: LocalBoxFuture<'_, Result<Exit, Failure>>) -> Result<Exit, Failure> {
     // A single thread starts faster than a pool.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let exit = runtime.block_on(command);

@@ -37,6 +37,7 @@ pub mod memory_size;
 pub mod node_map;
 #[doc(hidden)]
 pub mod notify;
+pub(crate) mod order;
 pub mod outbox;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "the simulator has no files"))]
 pub(crate) mod pipeline;

@@ -18,11 +18,11 @@ mod strangers;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use axum::Json;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
-use futures::future::select_all;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, select_all};
 use hyper::StatusCode;
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, RETRY_AFTER, SERVER};
@@ -39,6 +39,7 @@ use self::guard::UsedKey;
 pub(crate) use self::guard::{Audience, Guard};
 use self::strangers::Strangers;
 use crate::api::client::ClientError;
+use crate::api::json::Json;
 use crate::api::{ApiError, Code};
 use crate::model::service_call::{Intent, Purpose};
 use crate::model::time::Duration;
@@ -183,16 +184,28 @@ async fn serve_http(
     used_key: &UsedKey,
     upstream: &impl Upstream,
 ) {
+    let forward = |request| upstream.answer(request).boxed();
+    serve_connection(&mut stream, guard, used_key, upstream.own_host(), &forward).await;
+}
+
+/// This function is not generic, so hyper's server is compiled once for all ports.
+async fn serve_connection<'a>(
+    mut stream: &mut dyn Duplex,
+    guard: &Guard,
+    used_key: &UsedKey,
+    own_host: Option<&str>,
+    forward: &(dyn Fn(Request) -> BoxFuture<'a, Result<Response, ApiError>> + Sync),
+) {
     let upgrade = Mutex::new(None);
     let answer = async |mut request: Request| {
         if let Some(response) = guard.preflight(&request) {
             return Ok(response);
         }
-        match guard.admit(&mut request, upstream.own_host()) {
+        match guard.admit(&mut request, own_host) {
             Ok(key) => *used_key.lock() = key,
             Err(error) => return Ok(guard::ask_for_key(refusal(&error))),
         }
-        let mut response = upstream.answer(request).await?;
+        let mut response = forward(request).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             *upgrade.lock() = Some(hyper::upgrade::on(&mut response));
         }

@@ -1,10 +1,13 @@
-//! Starts tasks on tokio's runtime, with one copy of tokio's code for each type of result.
+//! Starts tasks on tokio's runtime, with few copies of tokio's code.
 //!
 //! tokio's own functions are compiled again for each future and closure, in several variants.
 
+use std::any::Any;
+use std::marker::PhantomData;
 use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 
-use tokio::task::JoinHandle;
+use tokio::task::{JoinError, JoinHandle};
 
 /// Like [`tokio::spawn`].
 #[track_caller]
@@ -19,7 +22,27 @@ pub(crate) fn task<T: Send + 'static>(
 #[track_caller]
 pub(crate) fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
-) -> JoinHandle<T> {
-    let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
-    tokio::task::spawn_blocking(work)
+) -> Blocking<T> {
+    let work: Box<dyn FnOnce() -> AnyResult + Send> = Box::new(|| Box::new(work()));
+    Blocking { handle: tokio::task::spawn_blocking(work), result: PhantomData }
+}
+
+/// Blocking work has many types of result, so tokio sees only this type.
+type AnyResult = Box<dyn Any + Send>;
+
+/// The result of [`blocking`] work. The work continues if this future is dropped.
+#[derive(Debug)]
+pub(crate) struct Blocking<T> {
+    handle: JoinHandle<AnyResult>,
+    result: PhantomData<fn() -> T>,
+}
+
+impl<T: 'static> Future for Blocking<T> {
+    type Output = Result<T, JoinError>;
+
+    #[expect(clippy::expect_used, reason = "only `blocking` makes this type")]
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let result = ready!(Pin::new(&mut self.handle).poll(context))?;
+        Poll::Ready(Ok(*result.downcast().expect("the work returns this type")))
+    }
 }

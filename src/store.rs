@@ -42,6 +42,7 @@ use crate::clock;
 use crate::core::jobs::JobRecord;
 use crate::core::jobs::register::Register;
 use crate::model::id::{Incarnation, JobId, NodeId, SpecHash, Term};
+use crate::model::order::Order as _;
 use crate::model::report::Report;
 use crate::model::results::Delivery;
 use crate::model::signed::Signed;
@@ -318,7 +319,7 @@ impl Loaded {
                 self.jobs.push(*record);
             }
         }
-        self.jobs.sort_unstable_by_key(|record| record.spec.id);
+        self.jobs.order_by_key(|record| record.spec.id);
     }
 }
 

@@ -80,7 +80,7 @@ macro_rules! differences {
         fn set(job: &mut JobView, name: &str, json: &str) {
             match name {
                 $(stringify!($field) => {
-                    job.$field = serde_json::from_str(json).unwrap_or_default();
+                    job.$field = serde_json::from_slice(json.as_bytes()).unwrap_or_default();
                 })*
                 _ => {}
             }

@@ -19,6 +19,7 @@ use super::digest::Digest;
 use super::lineage::{Lineage, Link, TicketId};
 use super::tickets::Tickets;
 use crate::model::id::NodeId;
+use crate::model::order::{CollectMap as _, Order as _};
 use crate::model::time::WallTime;
 use crate::model::user_rule::{UserRule, UserRules};
 
@@ -172,7 +173,7 @@ impl Acts {
                 _ => {}
             }
         }
-        limits.sort_unstable_by_key(|(at, id, ..)| (*at, *id));
+        limits.order_by_key(|(at, id, ..)| (*at, *id));
         decisions.rules.extend(limits.into_iter().map(|(.., user, rule)| (user.clone(), rule)));
         decisions.rules.retain(|_, rule| *rule != UserRule::default());
         self.decisions = Arc::new(decisions);
@@ -184,7 +185,7 @@ impl Acts {
         let all = self.bans(false);
         let authors = self.authors.iter();
         let mut hits: BTreeMap<_, _> =
-            authors.map(|(id, it)| (*id, all.hits(&it.lineage))).collect();
+            authors.map(|(id, it)| (*id, all.hits(&it.lineage))).collect_map();
         let acts = self.entries.values().map(|entry| &entry.act);
         let bans = acts.filter(|act| matches!(act.deed, Deed::Ban { .. })).map(|act| {
             let voiders = hits_of(&hits, act).filter(|hit| hit.voids(act.id));
@@ -212,7 +213,7 @@ impl Acts {
         let void = self.entries.values().filter(|entry| !entry.counts);
         let mut void: Vec<Arc<Act>> = void.map(|entry| Arc::clone(&entry.act)).collect();
         let mut weight: usize = void.iter().map(|act| act.envelope.weight()).sum();
-        void.sort_unstable_by_key(|act| Reverse((act.arrived, act.id)));
+        void.order_by_key(|act| Reverse((act.arrived, act.id)));
         for act in void {
             if weight <= VOID_MAX {
                 break;

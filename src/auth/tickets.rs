@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::credential::{AuthError, TicketUse};
 use super::lineage::TicketId;
 use crate::model::id::NodeId;
+use crate::model::order::Order as _;
 use crate::model::time::WallTime;
 
 /// Uses that are remembered: as many as a mesh has nodes. Beyond that, the tickets with the
@@ -110,7 +111,7 @@ impl Tickets {
             None if !new.endorsed && by.len() >= limit => return Err(refusal(&by, ticket)),
             None => by.push(new),
         }
-        by.sort_by_key(Use::rank);
+        by.order_by_key(Use::rank);
         let (mut all, mut by_founder) = (0, 0);
         let is_late = |one: &mut Use| {
             let before = if one.by_founder { by_founder } else { all };

@@ -10,6 +10,7 @@ use crate::api::{Code, JobReason, JobStatus, JobView, messages};
 use crate::client::progress::{Notice, Progress as _};
 use crate::client::user;
 use crate::model::id::JobId;
+use crate::model::order::Order as _;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  gpuvine cancel 3f9k\n  gpuvine cancel --all")]
@@ -69,7 +70,7 @@ async fn own_jobs(
             messages::list(services)
         ));
     }
-    jobs.sort_by_cached_key(|job| {
+    jobs.order_by_cached_key(|job| {
         Reverse((job.state == JobStatus::Waiting, job.submitted.clone()))
     });
     Ok((jobs, missing))

@@ -11,6 +11,7 @@ use super::output::{Narrow, Printer, ago};
 use crate::api::client::{Client, ClientError, keep_one_of_each};
 use crate::api::{Code, JobReason, JobStatus, JobView, messages};
 use crate::clock;
+use crate::model::order::Order as _;
 use crate::model::text::shorten;
 use crate::model::time::WallTime;
 
@@ -51,7 +52,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         printer.message(&format!("some jobs may be missing: {}", messages::list(missing)));
     }
     // The running jobs of others have no such time and come last.
-    jobs.sort_by_cached_key(|job| (job.submitted.is_none(), job.submitted.clone()));
+    jobs.order_by_cached_key(|job| (job.submitted.is_none(), job.submitted.clone()));
     let known = jobs.len();
     jobs.retain(|job| args.filter.includes(job));
     if !printer.json && io::stdout().is_terminal() && args.filter == Filter::default() {

@@ -14,6 +14,7 @@ use crate::api::Code;
 use crate::api::JobView;
 use crate::api::client::Client;
 use crate::api::disk::{Delivered, DiskItem, DiskKind, DiskQuery, DiskTask, Disks};
+use crate::api::messages;
 use crate::client::job::JobOptions;
 use crate::client::pipeline::arrival::shared_paths;
 use crate::client::pipeline::registry::Registry;
@@ -25,6 +26,7 @@ use crate::content::{Destination, Guard, Receipt, Selection};
 use crate::model::array::Array;
 use crate::model::compat::folder_id::FolderId;
 use crate::model::id::JobId;
+use crate::model::order::Order as _;
 use crate::model::pipeline::SharedPath;
 use crate::model::results::Wanted;
 use crate::model::text::printable;
@@ -89,6 +91,19 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     Ok(if is_all { Exit::Done } else { Exit::Failed })
 }
 
+/// The error for a job of which no node has an ended task.
+async fn no_files(name: &str, client: &Client) -> Failure {
+    let error = match client.job(name).await {
+        Ok(job) if !job.state.is_ended() => Code::NoFiles
+            .error(format!("`pull` needs a job that has ended, but {}", messages::job_state(&job)))
+            .hint(format!("wait for it with `gpuvine wait {}`, or use `gpuvine cp`", job.id)),
+        _ => Code::NoFiles
+            .error(format!("no node has files that job {name} has left"))
+            .hint("`gpuvine ls` lists those of a running job, or says why they are gone"),
+    };
+    error.into()
+}
+
 /// Gets what the tasks of a job have left, and returns whether that was all.
 async fn own_files(text: &str, pull: &mut Pull<'_>) -> Result<bool, Failure> {
     let Pull { client, printer, .. } = *pull;
@@ -105,11 +120,9 @@ async fn own_files(text: &str, pull: &mut Pull<'_>) -> Result<bool, Failure> {
         }
     }
     // The latest attempt comes first. Of a job over several nodes, only one task has the results.
-    tasks.sort_by_key(|(.., task)| std::cmp::Reverse((task.wanted.is_some(), &task.ended)));
+    tasks.order_by_key(|(.., task)| std::cmp::Reverse((task.wanted.is_some(), &task.ended)));
     let Some((node, job, first)) = tasks.first().copied() else {
-        let error = Code::NoFiles.error(format!("no node has files that job {text} has left"));
-        return Err(Failure::from(error)
-            .hint("`gpuvine ls` lists those of a running job, or says why they are gone"));
+        return Err(no_files(text, client).await);
     };
     if !first.is_batch && first.wanted.is_some() && !pull.wants_all {
         tasks.truncate(1);

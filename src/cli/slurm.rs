@@ -29,7 +29,6 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-use super::args::Color;
 use super::args::{Color, Globals};
 use super::exit::{Exit, Failure};
 use super::logging;

@@ -16,6 +16,7 @@ use crate::api::maintenance::ProgramView;
 use crate::api::{ApiError, Code, NodeStatus, NodeView, messages};
 use crate::client::progress::size;
 use crate::client::progress::{Notice, TRY_AGAIN};
+use crate::model::order::Order as _;
 use crate::model::time::Duration;
 
 /// Bytes in one request. Another node has to answer it within 10 s.
@@ -136,7 +137,7 @@ fn chosen(mut nodes: Vec<NodeView>, names: &[String]) -> Result<Vec<NodeView>, F
         let hint = format!("for this node alone, add --node {own}");
         return Err(Code::NotAllowed.error(told).hint(hint).into());
     }
-    nodes.sort_by_key(|node| (node.me, node.controller));
+    nodes.order_by_key(|node| (node.me, node.controller));
     Ok(nodes)
 }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use super::project::data::Data;
+use crate::model::order::CollectMap as _;
 use crate::model::results::literal;
 use crate::model::text::escape_glob;
 
@@ -28,7 +29,8 @@ impl Links {
                 links.in_project.insert(pattern.clone(), target.to_owned());
             }
         }
-        let awaited: BTreeMap<_, _> = awaited.iter().map(|it| (*it, resolved(root, it))).collect();
+        let awaited: BTreeMap<_, _> =
+            awaited.iter().map(|it| (*it, resolved(root, it))).collect_map();
         for data in data.iter().filter(|_| !awaited.is_empty()) {
             for source in data.folder().into_iter().flat_map(with_targets) {
                 let overlaps = |real: &Path| real.starts_with(&source) || source.starts_with(real);

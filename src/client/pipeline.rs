@@ -24,6 +24,7 @@ use crate::api::client::Client;
 use crate::api::{ExpectedEnd, JobView, NodeView, Results, Submit, SubmitAfter, messages};
 use crate::model::files::Manifest;
 use crate::model::id::JobId;
+use crate::model::order::Order as _;
 use crate::model::pipeline::{Pipeline, SHARED_MAX, STAGES_MAX, SharedPath, overlap};
 use crate::model::text::printable;
 
@@ -222,7 +223,7 @@ impl Planner<'_> {
         let is_open = |it: &Record| !it.is_fresh && !moved.contains(&it.shared.id.to_string());
         all.retain(|it| !self.is_fresh && (is_open(it) || continues(it)));
         // After `serve --fresh`, a path has two records until the old version's data has come home.
-        all.sort_by_key(|it| !continues(it));
+        all.order_by_key(|it| !continues(it));
         Ok(all)
     }
 

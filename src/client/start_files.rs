@@ -16,6 +16,7 @@ use crate::api::Results;
 use crate::content::Selection;
 use crate::model::files::is_in_or_at;
 use crate::model::id::JobId;
+use crate::model::order::Order as _;
 use crate::model::pipeline::SharedPath;
 use crate::model::text::{escape_glob, printable};
 use crate::model::time::WallTime;
@@ -331,7 +332,7 @@ fn stale_data(data: &Data, EarlierStage { job, is_coming, .. }: &EarlierStage) -
 
 /// The wishes that are in no other one.
 fn outermost(mut wishes: Vec<Wish>) -> Vec<Wish> {
-    wishes.sort_by(|one, other| Path::new(&one.path).cmp(other.path.as_ref()));
+    wishes.order_by(|one, other| Path::new(&one.path).cmp(other.path.as_ref()));
     wishes.dedup_by(|inner, outer| {
         let is_inside = is_in_or_at(inner.path.as_bytes(), outer.path.as_bytes());
         outer.is_named |= is_inside && inner.is_named;

@@ -11,6 +11,7 @@ use super::collect::may_be_needed;
 use super::store::Store;
 use super::whole::Interrupted;
 use crate::model::files::{Entry, FileHash, Kind, Manifest, split};
+use crate::model::order::CollectMap as _;
 
 /// What a node has said about the results of a task.
 pub(crate) struct Latest<'a> {
@@ -39,7 +40,7 @@ impl Latest<'_> {
         let older = worse.iter().filter_map(|entry| before.find(&entry.path));
         // The last one with a path counts.
         let all = stays.chain(older).chain(new).map(|entry| (&entry.path, entry));
-        let all: BTreeMap<&ByteBuf, &Entry> = all.collect();
+        let all: BTreeMap<&ByteBuf, &Entry> = all.collect_map();
         let entries = without_orphans(all.into_values().cloned());
         let mut removed = self.manifest.removed.clone();
         removed.retain(|path| !may_be_needed(path, self.left_out));

@@ -17,6 +17,7 @@ use super::{Selection, Source, hash};
 use crate::fs::below::open_file_below;
 use crate::model::cbor;
 use crate::model::files::{FileHash, Manifest, join};
+use crate::model::order::CollectMap as _;
 use crate::runtime::WorkFolder;
 
 /// The file with the hashes, in the folder of the task. It is a sequence of lists, each with its
@@ -59,7 +60,7 @@ impl Checksums {
     /// The hashes that were taken, by the paths of their files.
     pub(crate) fn known(&self) -> BTreeMap<ByteBuf, FileHash> {
         let own = read(&self.path).into_iter().filter(|((element, _), _)| *element == self.element);
-        own.map(|((_, path), content)| (path, content)).collect()
+        own.map(|((_, path), content)| (path, content)).collect_map()
     }
 
     /// The same without those of links, which are the hashes of the files behind them.

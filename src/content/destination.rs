@@ -14,7 +14,7 @@ mod own;
 mod permissions;
 mod sweep;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -99,7 +99,7 @@ struct State {
     /// The paths that successful commands have deleted. Nodes of 0.2 do not say that.
     confirmed_deletions: BTreeSet<ByteBuf>,
     /// The hashes of protected files, so that each version is read once.
-    hashed: BTreeMap<Vec<u8>, (Stamp, Option<FileHash>)>,
+    hashed: HashMap<Vec<u8>, (Stamp, Option<FileHash>)>,
     /// A database that a program here has kept from being written.
     busy: Option<Vec<u8>>,
 }

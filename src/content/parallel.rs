@@ -5,6 +5,8 @@ use std::thread::{available_parallelism, scope};
 
 use parking_lot::Mutex;
 
+use crate::model::order::Order as _;
+
 /// Most threads for one call.
 const THREADS_MAX: usize = 8;
 
@@ -61,7 +63,7 @@ fn map_parts<T: Sync, S: Default, R: Send, E: Send>(
         for other in others {
             done.extend(other.join().unwrap_or_else(|panic| resume_unwind(panic))?);
         }
-        done.sort_unstable_by_key(|(first, _)| *first);
+        done.order_by_key(|(first, _)| *first);
         Ok(done.into_iter().flat_map(|(_, results)| results).collect())
     })
 }

@@ -12,7 +12,7 @@
 //! Tasks only get copies. Whatever is read is compared with its hash: a damaged content counts as
 //! missing.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
@@ -75,7 +75,7 @@ pub(crate) struct Store {
     pub(super) disk: Lane,
     saving: Lane,
     /// Complete manifests that may not survive a loss of power yet.
-    fresh: watch::Sender<BTreeMap<FileHash, Arc<[u8]>>>,
+    fresh: watch::Sender<HashMap<FileHash, Arc<[u8]>>>,
     /// Somebody waits until one of them is on the disk.
     flush_now: Arc<Notify>,
     /// Room for those manifests, see [`UNSAVED_MAX`].

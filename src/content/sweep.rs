@@ -12,6 +12,7 @@ use crate::clock;
 use crate::fs::space::Space;
 use crate::model::cbor;
 use crate::model::files::{FileHash, Manifest};
+use crate::model::order::Order as _;
 use crate::model::time::{Duration, WallTime};
 
 /// What was written or used within this time stays: a job that needs it may be on its way.
@@ -85,7 +86,7 @@ impl Folders {
         let recent = WallTime(now.0.saturating_sub(RECENT.as_millis() as u64));
         let mut manifests = files(&self.root.join("manifests"))?;
         // Those that are needed come first, then the latest.
-        manifests.sort_by_key(|(hash, _, at)| {
+        manifests.order_by_key(|(hash, _, at)| {
             std::cmp::Reverse((needed.contains(hash) || *at >= recent, *at))
         });
         let (mut kept, mut kept_bytes) = (BTreeSet::new(), 0);

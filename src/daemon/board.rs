@@ -24,6 +24,7 @@ use crate::api::{ApiError, GpuStatus, JobStatus, messages};
 use crate::core::node::snapshot::{NodeSnapshot, NodeStatus, Snapshot};
 use crate::core::scheduler::eligibility::Bookings;
 use crate::model::id::{GpuUuid, NodeId};
+use crate::model::order::Order as _;
 use crate::model::report::{Gpu, LeaseView};
 use crate::model::stream::GpuFigures;
 use crate::model::time::WallTime;
@@ -160,7 +161,7 @@ impl Board {
         let recent = if self.has_cursors { RECENT_MILLIS } else { 0 };
         let since = format!("{:.3}", WallTime(self.began.0.saturating_sub(recent)));
         events.retain(|event| !is_first || event.at >= since);
-        events.sort_by(|one, other| one.at.cmp(&other.at));
+        events.order_by(|one, other| one.at.cmp(&other.at));
         self.events.extend(events);
         self.jobs_changed();
     }

@@ -14,7 +14,7 @@ mod submission;
 mod trace;
 mod warnings;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::str::FromStr as _;
 use std::sync::Arc;
 
@@ -73,7 +73,7 @@ pub(super) struct EventLoop {
     /// This node's name.
     pub(super) name: String,
     /// What moves the bytes of each job that has not ended, if it has a user or a task.
-    pub(super) homes: BTreeMap<JobId, mpsc::Sender<Order>>,
+    pub(super) homes: HashMap<JobId, mpsc::Sender<Order>>,
     pub(super) member_filter: MemberFilter,
     pub(super) rng: ChaCha12Rng,
     /// What the secrets of jobs are derived from.

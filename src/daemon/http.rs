@@ -18,7 +18,6 @@ mod submit;
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::Router;
 use axum::extract::connect_info::Connected;
 use axum::extract::{ConnectInfo, Request, State};
@@ -49,6 +48,7 @@ use super::start::socket::{ApiSocket, listen_for_tasks};
 use super::streams::Streams;
 use super::watch::history::History;
 use super::watch::observer::Observer;
+use crate::api::json::Json;
 use crate::api::{ApiError, Code, ErrorBody, messages};
 use crate::core::policy::{Action, Denied, LocalUser, Principal, RemoteUser};
 use crate::fs::permits::Permits;

@@ -16,7 +16,7 @@ mod listing;
 mod of_jobs;
 mod probe;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -55,7 +55,7 @@ pub(super) struct Services {
     calls: Permits,
     waits: Permits,
     /// Each connection from this node to a replica holds a reference.
-    in_use: Arc<Mutex<BTreeMap<TaskId, Weak<()>>>>,
+    in_use: Arc<Mutex<HashMap<TaskId, Weak<()>>>>,
     /// When the gates of a node have last not answered.
     failed_at: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
 }

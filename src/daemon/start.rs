@@ -6,7 +6,7 @@ mod machines;
 mod network;
 pub(super) mod socket;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -62,6 +62,7 @@ use crate::gpu::{Inventory, Reading};
 use crate::model::compat::sentences::Drain;
 use crate::model::id::NodeId;
 use crate::model::limits::API_STREAMS_MAX;
+use crate::model::order::Order as _;
 use crate::model::report::{self, LABELS_MAX};
 use crate::model::text;
 use crate::model::time::Duration;
@@ -147,7 +148,7 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
         store: Arc::clone(&member.store),
         inbox: inbox.clone(),
         name: name.clone(),
-        homes: BTreeMap::new(),
+        homes: HashMap::new(),
         member_filter: MemberFilter::new(Arc::clone(&policy)),
         rng: ChaCha12Rng::from_seed(*setup::random()?),
         job_secrets: job_secrets(&member.seed),
@@ -214,7 +215,7 @@ fn stored_jobs(loaded: &mut Loaded) -> impl Iterator<Item = Input> {
     let register = |(job, register)| Input::Register(job, Box::new(register));
     let recall = |record| Input::Job(jobs::Input::Recall(Box::new(record)));
     // The oldest ones are forgotten first.
-    loaded.jobs.sort_by_key(|record| record.state.ended_at());
+    loaded.jobs.order_by_key(|record| record.state.ended_at());
     let registers = std::mem::take(&mut loaded.registers).into_iter().map(register);
     registers.chain(std::mem::take(&mut loaded.jobs).into_iter().map(recall))
 }

@@ -29,9 +29,17 @@ impl Lane {
     ///
     /// # Errors
     /// If `work` fails or panics.
-    pub(crate) async fn run<T: Send + 'static>(
+    pub(crate) fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> impl Future<Output = io::Result<T>> {
+        self.run_boxed(Box::new(work))
+    }
+
+    /// This function is compiled once for each type of result, and not for each caller.
+    async fn run_boxed<T: Send + 'static>(
+        &self,
+        work: Box<dyn FnOnce() -> io::Result<T> + Send>,
     ) -> io::Result<T> {
         let permit = self.0.take().await;
         let done = spawn::blocking(move || {

@@ -1,6 +1,6 @@
 //! Limits what users do at the same time, so that none of them can block all others.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -12,7 +12,7 @@ pub(crate) struct Permits {
     /// Those of a part come before those that it is a part of, so that nobody takes a permit from
     /// others while waiting for an own one.
     limits: Vec<Arc<Semaphore>>,
-    parts: Arc<Mutex<BTreeMap<String, Weak<Semaphore>>>>,
+    parts: Arc<Mutex<HashMap<String, Weak<Semaphore>>>>,
 }
 
 /// Is given back when it is dropped.

@@ -11,6 +11,7 @@ use super::mask::HIDES_ALL;
 use super::{Device, Mask, Process, Reading};
 use crate::model::compat::reasons::Fault;
 use crate::model::id::GpuUuid;
+use crate::model::order::CollectMap as _;
 use crate::model::report::GpuHealth;
 use crate::model::stream::GpuDetails;
 
@@ -175,7 +176,7 @@ fn properties(file: &Path) -> BTreeMap<String, u64> {
         let (name, value) = line.split_once(' ')?;
         Some((name.to_owned(), value.trim().parse().ok()?))
     };
-    text.lines().filter_map(property).collect()
+    text.lines().filter_map(property).collect_map()
 }
 
 fn text(file: &Path) -> Option<String> {

@@ -14,7 +14,7 @@ mod raw;
 mod tests;
 mod topology;
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 use nvml_wrapper::enum_wrappers::device::ComputeMode;
@@ -59,7 +59,7 @@ pub(crate) struct Nvml {
     /// The GPUs as last seen, because a lost GPU no longer reports its UUID.
     known: Vec<Device>,
     /// GPUs that need a reset, the XID error that says so, and whether they have been gone since.
-    sick: BTreeMap<GpuUuid, (u64, bool)>,
+    sick: HashMap<GpuUuid, (u64, bool)>,
     last: Reading,
     /// Whether the library is closed because the node is drained and idle.
     is_closed: bool,
@@ -80,7 +80,7 @@ impl Nvml {
             host,
             checker: probe.map(Checker::new),
             known: Vec::new(),
-            sick: BTreeMap::new(),
+            sick: HashMap::new(),
             last: Reading::default(),
             is_closed: false,
         }

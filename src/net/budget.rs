@@ -4,7 +4,7 @@
 //! one. Each refusal is counted; the first of each kind is logged, and `status` shows the count.
 //! The numbers and their reasons are in `model/limits.rs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -202,7 +202,7 @@ impl FrameRoom for Budget {
 /// The budgets of all peers.
 #[derive(Clone, Debug)]
 pub(super) struct Budgets {
-    members: Arc<Mutex<BTreeMap<NodeId, Arc<Budget>>>>,
+    members: Arc<Mutex<HashMap<NodeId, Arc<Budget>>>>,
     pub(super) strangers: Arc<Budget>,
 }
 

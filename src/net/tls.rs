@@ -24,6 +24,8 @@ use futures_rustls::{TlsAcceptor, TlsConnector};
 use libp2p::identity::Keypair;
 use libp2p::{PeerId, tls};
 
+use crate::model::order::Order as _;
+
 /// The protocol that both sides name in the handshake.
 const ALPN: &[u8] = b"libp2p";
 
@@ -81,7 +83,7 @@ impl Tls {
 /// The cryptography. Without instructions for AES, ChaCha20 is faster.
 fn provider(has_aes: bool) -> CryptoProvider {
     let mut provider = aws_lc_rs::default_provider();
-    provider.cipher_suites.sort_by_key(|suite| {
+    provider.cipher_suites.order_by_key(|suite| {
         let is_chacha = suite.suite() == CipherSuite::TLS13_CHACHA20_POLY1305_SHA256;
         is_chacha == has_aes
     });

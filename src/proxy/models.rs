@@ -6,7 +6,6 @@ mod route;
 
 use std::collections::BTreeMap;
 
-use axum::Json;
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
@@ -27,6 +26,7 @@ use super::owners::Owners;
 use super::pool::Pool;
 use super::{Upstream, of_daemon};
 use crate::api::client::Client;
+use crate::api::json::Json;
 use crate::api::services::ServiceView;
 use crate::api::{ApiError, Code};
 use crate::core::policy::offer::Offer;

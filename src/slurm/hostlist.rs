@@ -1,5 +1,6 @@
 //! Slurm's lists of nodes, such as `gpu[01-03,7],login`.
 
+use crate::model::order::Order as _;
 use crate::model::text::name_order;
 
 /// Most names in a list.
@@ -49,7 +50,7 @@ fn numbers(ranges: &str) -> Option<Vec<String>> {
 }
 
 pub(crate) fn sorted<T: AsRef<str>>(mut names: Vec<T>) -> Vec<T> {
-    names.sort_by_cached_key(|name| name_order(name.as_ref()));
+    names.order_by_cached_key(|name| name_order(name.as_ref()));
     names
 }
 

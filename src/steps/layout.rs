@@ -2,6 +2,7 @@
 
 use super::messages::Shape;
 use super::place::Host;
+use crate::model::order::Order as _;
 
 /// Most processes of a step on one node, as in Slurm.
 const PER_NODE_MAX: u32 = 512;
@@ -83,11 +84,11 @@ pub(super) fn place(shape: &Shape, rooms: &[Room<'_>]) -> Result<Option<Vec<Shar
     let gpus = of_tasks.or(of_all).or(shape.gpus_per_node).map(|count| count as usize);
     let cpus = shape.cpus_per_task.unwrap_or(1);
     let needed = cpus.saturating_mul(each);
-    open.sort_by_key(|room| match room.cpus {
+    open.order_by_key(|room| match room.cpus {
         None if shape.is_exact && !shape.overlaps => room.busy,
         _ => u32::from(!shape.overlaps && !room.has_cpus(needed)),
     });
-    open.sort_by_key(|room| !is_required(room));
+    open.order_by_key(|room| !is_required(room));
     let choose = |ignores_others: bool| {
         let share = |room: &&Room<'_>| {
             let count = gpus.unwrap_or(room.taken.len());
@@ -106,7 +107,7 @@ pub(super) fn place(shape: &Shape, rooms: &[Room<'_>]) -> Result<Option<Vec<Shar
         return Err(format!("the command needs {} GPUs, and the job has {has}", gpus.unwrap_or(0)));
     }
     let Some(mut shares) = choose(shape.overlaps) else { return Ok(None) };
-    shares.sort_by_key(|share| share.rank);
+    shares.order_by_key(|share| share.rank);
     let mut first = 0;
     for ((index, share), count) in (0..).zip(&mut shares).zip(spread(tasks, nodes)) {
         share.tasks = match shape.is_cyclic {

@@ -9,6 +9,7 @@ use serde_bytes::ByteBuf;
 use super::binding::Binding;
 use crate::model::command_line::StepView;
 use crate::model::exit_status::ExitStatus;
+use crate::model::order::CollectMap as _;
 use crate::model::stream::Output;
 use crate::slurm::limits::Limits;
 use crate::slurm::setup::Receivers;
@@ -183,7 +184,7 @@ pub(crate) struct Started {
 impl Started {
     /// The rank of the node of each process, by the number of the process.
     pub(super) fn ranks(&self) -> BTreeMap<u32, usize> {
-        (0..).zip(self.nodes.iter().map(|it| it.0)).collect()
+        (0..).zip(self.nodes.iter().map(|it| it.0)).collect_map()
     }
 }
 

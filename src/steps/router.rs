@@ -13,6 +13,7 @@ use super::variables::Context;
 use crate::clock;
 use crate::model::command_line::{STEPS_MAX, StepView};
 use crate::model::exit_status::ExitStatus;
+use crate::model::order::Order as _;
 use crate::model::stream::Output;
 use crate::model::text::{printable, shorten};
 
@@ -60,7 +61,7 @@ impl Router {
     pub(super) fn list(&self) -> Vec<StepView> {
         let active = self.active.values().filter(|it| !it.is_plain).map(|it| &it.view);
         let mut all: Vec<StepView> = self.ended.iter().chain(active).cloned().collect();
-        all.sort_by_key(|step| step.id);
+        all.order_by_key(|step| step.id);
         all
     }
 

@@ -14,6 +14,7 @@ use super::layout::Share;
 use super::messages::{Change, Folder, NodeFacts, Part, Process, Started, Step};
 use super::place::{KeeperContext, counts};
 use super::printer::Printer;
+use crate::model::order::CollectMap as _;
 use crate::slurm::patterns::{NO_INDEX, Piece, pieces};
 use crate::slurm::processes::TASKS;
 
@@ -86,7 +87,7 @@ impl Context<'_> {
             return sent.map(|(name, value)| (name.clone(), Change::Set(value.clone()))).collect();
         }
         let sent: BTreeMap<&[u8], &[u8]> =
-            step.variables.iter().map(|it| (&it.0[..], &it.1[..])).collect();
+            step.variables.iter().map(|it| (&it.0[..], &it.1[..])).collect_map();
         let changed = sent.iter().filter_map(|(name, value)| {
             Some((*name, Change::between(place.variables.get(OsStr::from_bytes(name)), value)?))
         });

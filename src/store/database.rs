@@ -18,6 +18,7 @@ use super::{Loaded, PEERS_MAX, StoreError, StoreWrite, upgrade};
 use crate::best_effort;
 use crate::clock;
 use crate::model::id::{Incarnation, JobId, NodeId, SpecHash, Term};
+use crate::model::order::Order as _;
 use crate::model::replica::Holders;
 use crate::model::task::SharedSpec;
 use crate::model::time::{Instant, WallTime};
@@ -115,7 +116,7 @@ impl Database {
             self.spec_of_job
                 .extend(record.spec.task.as_ref().map(|spec| (record.spec.id, spec.hash())));
         }
-        jobs.sort_unstable_by_key(|record| record.spec.id);
+        jobs.order_by_key(|record| record.spec.id);
         loaded.jobs = jobs;
         self.scrub = Scrub::new(&loaded, index.has_old_registers);
         self.specs = self.spec_of_job.values().copied().collect();
@@ -281,7 +282,7 @@ impl Database {
 
     fn forget_oldest_peers(&mut self) {
         let mut peers: Vec<_> = self.peers.drain().collect();
-        peers.sort_unstable_by_key(|(node, seen)| (Reverse(*seen), *node));
+        peers.order_by_key(|(node, seen)| (Reverse(*seen), *node));
         self.peers.extend(peers.into_iter().take(PEERS_MAX));
     }
 }

@@ -324,6 +324,19 @@ async fn a_shell_follows_edits_but_gets_nothing_that_was_ignored() {
 }
 
 #[deadline::test]
+async fn pull_says_that_its_job_is_still_running() {
+    let mut desk = Desk::new(&[("code", "first")]).await;
+    desk.start(&[]).await;
+    let job = &desk.job;
+    let message = format!(
+        "gpuvine: `pull` needs a job that has ended, but job {job} is running\n\
+         hint: wait for it with `gpuvine wait {job}`, or use `gpuvine cp`\n"
+    );
+    assert_eq!(desk.call(&["pull", job]).await, (1, String::new(), message));
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 async fn a_job_with_tty_keeps_its_code_if_a_script_has_started_it() {
     let mut desk = Desk::new(&[("code", "first")]).await;
     let mut clients = Vec::new();

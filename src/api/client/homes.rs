@@ -7,6 +7,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{Client, ClientError};
 use crate::api::{ApiError, Code, JobView, NodeView, messages};
 use crate::model::id::{JobId, split_element};
+use crate::model::order::Order as _;
 use crate::model::time::Duration;
 
 /// How often a job may get another home during one request.
@@ -260,7 +261,7 @@ impl Client {
         if found.iter().any(|(_, job)| !is_named(job) || !job.state.is_ended()) {
             found.retain(|(_, job)| !is_named(job) || !job.state.is_ended());
         } else {
-            found.sort_by(|(_, one), (_, other)| one.submitted.cmp(&other.submitted));
+            found.order_by(|(_, one), (_, other)| one.submitted.cmp(&other.submitted));
             found.drain(..found.len().saturating_sub(1));
         }
         if found.len() > 1 {
@@ -338,6 +339,6 @@ fn without_index<'a>(job: &'a JobView, text: &'a str) -> (&'a str, &'a str) {
 /// Keeps one view of each job. While its home is gone, several nodes may know how it ended.
 pub(crate) fn keep_one_of_each<T>(views: &mut Vec<T>, job: impl Fn(&T) -> &JobView) {
     let key = |view: &T| (job(view).id.clone(), !job(view).state.is_ended());
-    views.sort_by_cached_key(key);
+    views.order_by_cached_key(key);
     views.dedup_by(|later, first| job(later).id == job(first).id);
 }

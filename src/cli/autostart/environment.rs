@@ -8,6 +8,7 @@ use std::io;
 use std::path::PathBuf;
 
 use crate::config::Paths;
+use crate::model::order::CollectMap as _;
 use crate::runtime::environment::network;
 use crate::store::atomic_file;
 
@@ -27,7 +28,7 @@ pub(in crate::cli) fn read(paths: &Paths) -> BTreeMap<String, String> {
             line.trim().split_once('=').filter(|_| !line.trim().starts_with('#'))?;
         Some((name.trim().to_owned(), shlex::split(value)?.join(" ")))
     };
-    text.lines().filter_map(variable).collect()
+    text.lines().filter_map(variable).collect_map()
 }
 
 /// The masks of this process that the daemon does not have.
@@ -48,7 +49,7 @@ pub(in crate::cli) fn keep(paths: &Paths) -> io::Result<Vec<String>> {
     let mut new: BTreeMap<_, _> = names
         .filter_map(|name| Some((std::env::var(&name).ok()?, name)))
         .map(|(value, name)| (name, value))
-        .collect();
+        .collect_map();
     new.retain(|name, value| before.get(name) != Some(value) && !value.contains('\n'));
     if new.is_empty() && !is_first {
         return Ok(Vec::new());

@@ -4,7 +4,6 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::task::JoinHandle;
 
 use super::output_files::OutputFile;
 use crate::cli::logs;
@@ -27,7 +26,7 @@ const PIPE_SIZE: usize = 256 * 1024;
 /// Prints on another thread: a write can block for ever, and Ctrl-C must still work.
 #[derive(Debug)]
 pub(super) struct Printing {
-    current: Option<JoinHandle<io::Result<()>>>,
+    current: Option<spawn::Blocking<io::Result<()>>>,
     next: Option<(Target, Bytes)>,
 }
 

@@ -14,6 +14,7 @@ use crate::client::slurm::job::{lay_out, single_node_option};
 use crate::client::slurm::{SlurmOptions, getopt, one_of, require};
 use crate::core::jobs::AFTER_MAX;
 use crate::model::filter::Text;
+use crate::model::order::Order as _;
 use crate::steps::binding::Binding;
 
 /// Up to so many processes on a node are not compared with its CPUs, which takes a request.
@@ -162,7 +163,7 @@ async fn resolve_dependencies(new: &mut Job, client: &Client) -> Result<(), Fail
                 });
                 alike.retain(|job| !job.state.is_ended());
                 // Each of the others waits for those before it.
-                alike.sort_by(|one, other| other.submitted.cmp(&one.submitted));
+                alike.order_by(|one, other| other.submitted.cmp(&one.submitted));
                 let latest = alike.into_iter().take(AFTER_MAX / 2);
                 new.options
                     .after

@@ -6,6 +6,7 @@ use crate::api::client::Client;
 use crate::api::{GpuStatus, GpuView, NodeStatus, NodeView};
 use crate::cli::exit::Failure;
 pub(super) use crate::client::slurm::job::ALL;
+use crate::model::order::Order as _;
 use crate::model::text::name_order;
 use crate::slurm::hostlist;
 
@@ -31,7 +32,7 @@ pub(super) async fn all(client: &Client) -> Result<Vec<Node>, Failure> {
 pub(super) async fn without_gpus(client: &Client) -> Result<Vec<Node>, Failure> {
     let mut nodes = client.nodes().await?;
     nodes.retain(|it| !it.state.has_left() && (it.gpus_total > 0 || it.always_on != Some(false)));
-    nodes.sort_by_cached_key(|node| name_order(&node.name));
+    nodes.order_by_cached_key(|node| name_order(&node.name));
     Ok(nodes.into_iter().map(|view| Node { view, gpus: Vec::new() }).collect())
 }
 

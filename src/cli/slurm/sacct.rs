@@ -12,6 +12,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::client::when;
 use crate::model::command_line::StepView;
 use crate::model::exit_status::ExitStatus;
+use crate::model::order::Order as _;
 use crate::model::time::WallTime;
 use crate::slurm::hostlist;
 
@@ -90,7 +91,7 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
             && until.zip(submitted).is_none_or(|(until, it)| it.secs() <= until.secs())
     });
     if ids.is_empty() {
-        found.sort_by(|one, other| one.submitted.cmp(&other.submitted));
+        found.order_by(|one, other| one.submitted.cmp(&other.submitted));
     }
     let how = Elements { are_joined: true, with_ended: true };
     let rows = jobs::rows(client, found, &ids, how).await;

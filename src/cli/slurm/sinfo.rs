@@ -7,6 +7,7 @@ use super::nodes::{self, ALL, Node};
 use super::{Options, allows, print};
 use crate::api::client::Client;
 use crate::cli::exit::{Exit, Failure};
+use crate::model::order::Order as _;
 use crate::slurm::hostlist;
 
 pub(super) const OPTIONS: &str = "all:a clusters:M= exact:e format:o= Format:O= hide list-reasons:R local \
@@ -61,7 +62,7 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
     for partition in partitions.iter().filter(|partition| allows(&wanted, partition)) {
         let mut members: Vec<&Node> = all.iter().collect();
         members.retain(|node| node.partitions().contains(&partition.as_str()));
-        members.sort_by_key(|node| node.state().0 == "idle");
+        members.order_by_key(|node| node.state().0 == "idle");
         for node in members {
             let own = format.names().filter(|name| !OF_GROUP.contains(name));
             let key: Vec<String> = own.map(|name| value(name, partition, &[node])).collect();
@@ -73,9 +74,9 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
         }
     }
     let place = |node: &Node| all.iter().position(|it| it.view.id == node.view.id);
-    groups.iter_mut().for_each(|group| group.2.sort_by_key(|node| place(node)));
+    groups.iter_mut().for_each(|group| group.2.order_by_key(|node| place(node)));
     if options.has("Node") {
-        groups.sort_by_key(|group| place(group.2[0]));
+        groups.order_by_key(|group| place(group.2[0]));
     }
     let lines = groups.iter().map(|(_, at, nodes)| format.line(|name| value(name, at, nodes)));
     let header = options.has("long").then(super::squeue::now).into_iter().chain([format.header()]);

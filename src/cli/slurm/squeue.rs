@@ -13,6 +13,7 @@ use crate::api::client::Client;
 use crate::api::{JobStatus, JobView};
 use crate::cli::exit::{Exit, Failure};
 use crate::clock;
+use crate::model::order::Order as _;
 use crate::model::time::WallTime;
 
 /// Seconds for which a job that has ended is listed without its id, as Slurm's `MinJobAge`.
@@ -128,7 +129,7 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
         let place = places.get(&row.job.number).copied().unwrap_or(count);
         lines.extend(texts.into_iter().map(|text| line(row, place, text)));
     }
-    lines.sort_by(|one, other| compare(&keys, one, other));
+    lines.order_by(|one, other| compare(&keys, one, other));
     let mut texts = header(&options, &format);
     texts.extend(lines.into_iter().map(|line| line.text));
     print(&texts)

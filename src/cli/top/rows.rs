@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::canvas::width;
 use crate::api::GpuStatus;
 use crate::api::mesh::{GpuJob, MeshGpu, MeshNode, MeshView};
+use crate::model::order::Order as _;
 
 /// A line of the list of GPUs, as indexes into a [`MeshView`].
 #[derive(Clone, Copy, Debug)]
@@ -74,7 +75,7 @@ pub(super) fn list(
     let (filter, mut rows) = (Filter::new(filter), Vec::new());
     let mut nodes: Vec<_> = mesh.nodes.iter().enumerate().collect();
     nodes.retain(|(_, node)| !node.state.has_left());
-    nodes.sort_by_key(|(_, node)| node.gpus.is_empty());
+    nodes.order_by_key(|(_, node)| node.gpus.is_empty());
     for (at, node) in nodes {
         let gpus = node.gpus.iter().enumerate();
         let mut gpus = gpus.filter(|(_, gpu)| filter.includes(node, Some(gpu))).peekable();
@@ -144,7 +145,7 @@ impl Totals {
         }
         totals.utilization = load.checked_div(measured);
         totals.users = users.into_iter().map(|(user, gpus)| (user.to_owned(), gpus)).collect();
-        totals.users.sort_by_key(|(_, gpus)| Reverse(*gpus));
+        totals.users.order_by_key(|(_, gpus)| Reverse(*gpus));
         totals
     }
 }

@@ -1,9 +1,9 @@
 //! Errors as the page gets them: in the JSON of the daemon's API.
 
-use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
+use crate::api::json::Json;
 use crate::api::{ApiError, ErrorBody};
 use crate::cli::exit::Failure;
 

@@ -4,12 +4,13 @@ mod files;
 mod log;
 mod ports;
 
+use axum::Router;
 use axum::extract::{Path, State};
 use axum::routing::{get, post};
-use axum::{Json, Router};
 
 use super::answer::Refusal;
 use super::worker::Worker;
+use crate::api::json::Json;
 use crate::api::{CommandLine, JobView};
 use crate::cli::cancel;
 use crate::client::history::advice;

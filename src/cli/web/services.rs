@@ -1,12 +1,13 @@
 //! The list of `gpuvine services`, with the addresses that the user has open on this machine.
 
+use axum::Router;
 use axum::extract::State;
 use axum::routing::get;
-use axum::{Json, Router};
 use serde::Serialize;
 
 use super::answer::Refusal;
 use super::worker::Worker;
+use crate::api::json::Json;
 use crate::api::services::ServiceView;
 use crate::cli::connect::running::Addresses;
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Submission, folder, ids_in};
 use crate::api::client::{Client, ClientError};
 use crate::api::{Code, ExpectedEnd, JobStatus, JobView, SubmitAfter};
+use crate::model::order::Order as _;
 
 /// The submissions of this account, by the ids of their jobs.
 #[derive(Default)]
@@ -67,7 +68,7 @@ impl History {
         let mut children = BTreeMap::<&str, Vec<&str>>::new();
         let mut current: Vec<_> = self.submissions.iter().collect();
         current.retain(|(id, _)| !self.reruns.contains_key(*id));
-        current.sort_by_key(|(_, submission)| submission.at);
+        current.order_by_key(|(_, submission)| submission.at);
         for (id, submission) in current {
             for after in &submission.after {
                 children.entry(self.latest(&after.job)).or_default().push(id);

@@ -24,6 +24,7 @@ use crate::fs::stamp::Stamp;
 use crate::model::cbor;
 use crate::model::files::{Entry, Kind, Manifest, is_in_or_at};
 use crate::model::id::JobId;
+use crate::model::order::Order as _;
 use crate::model::pipeline::SharedPath;
 use crate::model::results::Wanted;
 use crate::model::text::{escape_glob, printable_bytes};
@@ -177,7 +178,7 @@ impl Registry {
                 bytes => all.push(cbor::decode(&bytes?).map_err(damaged)?),
             }
         }
-        all.sort_by_key(|record| record.after.len());
+        all.order_by_key(|record| record.after.len());
         Ok(all)
     }
 

@@ -24,6 +24,7 @@ use crate::client::start_files::StartFiles;
 use crate::content::{Open, PrivateFolders, Serve, hash, opener};
 use crate::fs::lane::Lane;
 use crate::model::files::{Entry, FileHash, Manifest};
+use crate::model::order::Order as _;
 use crate::model::text::printable;
 use crate::spawn;
 
@@ -286,7 +287,7 @@ pub(in crate::client) fn receipt(
         |(_, it): &(u64, &LeftOut)| format!("{} ({})", printable(&it.path), printable(&it.why));
     let (largest, rest) = left.split_at(NAMED.min(left.len()));
     let mut settings: Vec<_> = rest.iter().filter(|(_, it)| is_setting(&it.path)).collect();
-    settings.sort_by_key(|(_, it)| !it.path.contains(".env"));
+    settings.order_by_key(|(_, it)| !it.path.contains(".env"));
     let mut names: Vec<String> = largest.iter().map(name).collect();
     names.extend(settings.into_iter().take(NAMED).map(name));
     if left.len() > names.len() {
@@ -332,7 +333,7 @@ fn largest(files: &[(&[u8], u64)]) -> String {
         *sizes.entry(printable(&top)).or_default() += bytes;
     }
     let mut sizes: Vec<_> = sizes.into_iter().collect();
-    sizes.sort_by_key(|(_, bytes)| Reverse(*bytes));
+    sizes.order_by_key(|(_, bytes)| Reverse(*bytes));
     let named =
         sizes.iter().take(LARGEST).map(|(path, bytes)| format!("{path} ({})", size(*bytes)));
     named.collect::<Vec<_>>().join(", ")

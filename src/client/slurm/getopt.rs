@@ -6,6 +6,8 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 
+use crate::model::order::Order as _;
+
 /// Old names that Slurm still accepts, each with the present one.
 const ALIASES: [(&str, &str); 2] =
     [("cpu_bind", "cpu-bind"), ("tasks-per-node", "ntasks-per-node")];
@@ -103,7 +105,7 @@ pub(crate) fn scan_all(
 /// The options of a table for people, three in a line.
 pub(crate) fn help(table: &[&'static str]) -> Vec<String> {
     let mut all = all_known(table);
-    all.sort_by_key(|known| known.name);
+    all.order_by_key(|known| known.name);
     let text = |it: &Known| {
         let letter =
             it.letter.map(|letter| format!("-{},", char::from(letter))).unwrap_or_default();

@@ -3,7 +3,7 @@
 //!
 //! Results need no such check: their guard gives the second file another name.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 
 use rustix::fs::{AtFlags, statat};
@@ -16,7 +16,7 @@ const WHY: &str = "this disk takes another file of the job for it: copy it with 
 #[derive(Debug, Default)]
 pub(super) struct Aliases {
     /// The path of each file of the copy that is here, by its device and inode.
-    paths: BTreeMap<(i128, u64), Vec<u8>>,
+    paths: HashMap<(i128, u64), Vec<u8>>,
     refused: Vec<Vec<u8>>,
 }
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use rustix::fs::{AtFlags, symlinkat, unlinkat};
+use rustix::fs::symlinkat;
 
 use super::{Destination, explain, set_time};
 use crate::best_effort;

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::id::GpuUuid;
+use crate::model::order::CollectMap as _;
 use crate::model::outbox::Outbox;
 use crate::model::task::TaskId;
 use crate::model::time::{Duration, Instant};
@@ -130,7 +131,7 @@ impl Watched {
         let failed = gpus.iter().filter_map(|(uuid, gpu)| {
             gpu.filter(|gpu| gpu.fault.is_some()).map(|gpu| (*uuid, gpu))
         });
-        let failed: BTreeMap<&GpuUuid, &Condition> = failed.collect();
+        let failed: BTreeMap<&GpuUuid, &Condition> = failed.collect_map();
         // One that works again may fail again. If nothing is known of it now, it has not changed: a
         // driver that has lost a GPU is often slow.
         let works = |uuid: &GpuUuid| gpus.iter().any(|(it, gpu)| *it == uuid && gpu.is_some());

@@ -42,6 +42,7 @@ use crate::model::grant::{Grant, Refusal};
 use crate::model::id::{GpuUuid, Incarnation, JobId, Leadership, LeaseSeq, NodeId};
 use crate::model::machine_need::MachineNeed;
 use crate::model::mandate::Submitter;
+use crate::model::order::Order as _;
 use crate::model::outbox::Outbox;
 use crate::model::replica::TaskHome;
 use crate::model::report::{Gpu, GpuHealth, LeaseState, LeaseView, NodeState, clip};
@@ -245,7 +246,7 @@ impl Ledger {
     pub fn gpus(&self) -> Vec<Gpu> {
         let slots = self.slots.values().filter(|slot| !slot.replaced || !slot.leases.is_empty());
         let mut gpus: Vec<Gpu> = slots.map(|slot| self.show(slot)).collect();
-        gpus.sort_by(|a, b| (a.index, &a.uuid).cmp(&(b.index, &b.uuid)));
+        gpus.order_by(|a, b| (a.index, &a.uuid).cmp(&(b.index, &b.uuid)));
         gpus
     }
 

@@ -36,6 +36,7 @@ use crate::core::mesh::directory::{Directory, Entry};
 use crate::core::mesh::message::Message;
 use crate::model::control;
 use crate::model::id::NodeId;
+use crate::model::order::CollectMap as _;
 use crate::model::outbox::Outbox;
 use crate::model::time::{Duration, Instant};
 
@@ -158,7 +159,7 @@ impl Neighbours {
         remembered: Vec<(NodeId, Vec<String>)>,
         rng: ChaCha12Rng,
     ) -> Self {
-        let mut strangers: BTreeMap<NodeId, Vec<String>> = remembered.into_iter().collect();
+        let mut strangers: BTreeMap<NodeId, Vec<String>> = remembered.into_iter().collect_map();
         strangers.remove(&me);
         Self {
             me,

@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::mesh::directory::{Age, Digest, Directory, Entry};
 use crate::model::id::NodeId;
+use crate::model::order::CollectMap as _;
 use crate::model::outbox::Outbox;
 use crate::model::report::Report;
 use crate::model::signed::Signed;
@@ -280,7 +281,8 @@ fn compare(
     directory: &Directory,
     out: &mut Outbox<Effect>,
 ) {
-    let ages: BTreeMap<NodeId, _> = theirs.iter().map(|(node, i, v)| (*node, (*i, *v))).collect();
+    let ages: BTreeMap<NodeId, _> =
+        theirs.iter().map(|(node, i, v)| (*node, (*i, *v))).collect_map();
     let newer = directory
         .between(after, upto)
         .filter(|entry| {

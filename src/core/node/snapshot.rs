@@ -31,6 +31,7 @@ use crate::core::mesh::election::Claim;
 use crate::model::display_as_serialized;
 use crate::model::id::as_text;
 use crate::model::id::{JobId, NodeId};
+use crate::model::order::Order as _;
 use crate::model::report::{Gpu, GpuHealth, LeaseState, NO_SENIORITY, NodeState, Report};
 use crate::model::signed::Signed;
 use crate::model::time::Instant;
@@ -164,7 +165,7 @@ impl Snapshot {
     /// All nodes in join order.
     pub fn in_join_order(&self) -> Vec<&NodeSnapshot> {
         let mut nodes: Vec<&NodeSnapshot> = self.nodes.values().collect();
-        nodes.sort_by_key(|node| node.report().seniority);
+        nodes.order_by_key(|node| node.report().seniority);
         nodes
     }
 
@@ -262,7 +263,7 @@ impl Node {
     pub fn job_snapshots(&self, now: Instant) -> Vec<JobSnapshot> {
         // Snapshots are large, so it is much faster to sort the records.
         let mut records: Vec<&JobRecord> = self.jobs.iter().collect();
-        records.sort_by_cached_key(|record| (record.spec.submitted, record.spec.id));
+        records.order_by_cached_key(|record| (record.spec.submitted, record.spec.id));
         let mut jobs: Vec<JobSnapshot> =
             records.into_iter().map(|record| self.job_snapshot(record, now)).collect();
         let orphans = self.replicas.orphans();
@@ -275,7 +276,7 @@ impl Node {
             }
             jobs.push(job);
         }
-        jobs.sort_by_key(|job| (job.submitted, job.task.job));
+        jobs.order_by_key(|job| (job.submitted, job.task.job));
         jobs
     }
 

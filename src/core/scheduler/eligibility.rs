@@ -12,6 +12,7 @@ pub(crate) use self::bookings::Bookings;
 pub(crate) use self::obstacle::Obstacle;
 use super::placement::{ALL, Choice, could_fill, explain_among, fits_always_on, matching};
 use crate::model::id::GpuUuid;
+use crate::model::order::Order as _;
 use crate::model::report::{ALL_USERS, Gpu, Report};
 use crate::model::request::Need;
 use crate::model::user_rule::{UserName, UserRules, groups_of, max_time_secs};
@@ -154,7 +155,7 @@ impl JobTerms<'_> {
             ..0,
             ranked.map(|(report, gpus, choice)| NodeChoice { report, gpus, choice: Ok(choice) }),
         );
-        all.sort_by_key(|it| it.choice.map_or(Choice::NotNow, |it| it.max(Choice::NotNow)));
+        all.order_by_key(|it| it.choice.map_or(Choice::NotNow, |it| it.max(Choice::NotNow)));
         all
     }
 }

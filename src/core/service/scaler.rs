@@ -10,6 +10,7 @@ use super::{Facts, Step};
 use crate::core::jobs::{Input, JobState};
 use crate::model::backoff::Backoff;
 use crate::model::change::JobChange;
+use crate::model::order::Order as _;
 use crate::model::request::{PRIORITY_MAX, WaitReason};
 use crate::model::service::{
     Cause, Demand, GateStatus, Listing, REPLICAS_MAX, Service, ServiceState, Steering,
@@ -217,7 +218,7 @@ impl Scaler {
     fn close_excess(&mut self, wanted: u32) -> u32 {
         let mut open: Vec<_> =
             self.replicas.values_mut().filter(|replica| replica.is_open()).collect();
-        open.sort_by_key(|replica| {
+        open.order_by_key(|replica| {
             (replica.is_leaving, !replica.is_ready(), Reverse(replica.gate.open()))
         });
         let mut staying = 0;

@@ -9,6 +9,7 @@ use crate::api::events::{Event, EventJob, Events, EventsQuery, What};
 use crate::api::{ApiError, Code, JobStatus, JobView, messages};
 use crate::core::node::snapshot::{NodeSnapshot, Snapshot};
 use crate::daemon::views;
+use crate::model::order::Order as _;
 use crate::model::report::GpuHealth;
 use crate::model::text::{printable, shorten};
 use crate::model::time::WallTime;
@@ -83,13 +84,13 @@ impl EventLog {
         let mut jobs: Vec<&JobView> = jobs
             .filter(|job| job.submitted.is_some() && query.includes_job(&job.id, &job.owner))
             .collect();
-        jobs.sort_by_key(|job| {
+        jobs.order_by_key(|job| {
             job.ended.as_ref().or(job.started.as_ref()).or(job.submitted.as_ref())
         });
         for job in &jobs[jobs.len().saturating_sub(ANSWER_MAX)..] {
             EmittedEvents::default().catch_up(job, &mut events);
         }
-        events.sort_by(|one, other| one.at.cmp(&other.at));
+        events.order_by(|one, other| one.at.cmp(&other.at));
         events.drain(..events.len().saturating_sub(ANSWER_MAX));
         Events { events, cursor: self.cursor() }
     }

@@ -1,7 +1,7 @@
 //! The jobs of all homes in one table. Several nodes may list a job: its home, the laptop that has
 //! submitted it, a home before a takeover, and the leases in reports. One of these claims is shown.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use super::events::EmittedEvents;
@@ -21,7 +21,7 @@ const ALL_BYTES_MAX: usize = 4 * HOME_BYTES_MAX;
 #[derive(Debug, Default)]
 pub(super) struct JobTable {
     jobs: BTreeMap<JobId, Claims>,
-    sources: BTreeMap<NodeId, Source>,
+    sources: HashMap<NodeId, Source>,
     bytes: usize,
 }
 

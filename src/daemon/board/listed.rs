@@ -94,7 +94,7 @@ impl ListedJob {
 
     /// A job of another node. `None` if it cannot be read, so that it does not hide the others.
     pub(crate) fn parse(json: &str) -> Option<Arc<Self>> {
-        let job: Self = serde_json::from_str(json).ok()?;
+        let job: Self = serde_json::from_slice(json.as_bytes()).ok()?;
         let view = &job.view;
         // Events copy these texts, and are not counted in the bytes of a home.
         let texts = [&view.submitted, &view.started, &view.ended, &view.node_name];

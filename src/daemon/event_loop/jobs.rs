@@ -23,6 +23,7 @@ use crate::model::gang::{Rendezvous, Team, TeamNode};
 use crate::model::grant::{Grant, Refusal};
 use crate::model::id::{JobId, NodeId};
 use crate::model::mandate::Presented;
+use crate::model::order::Order as _;
 use crate::model::replica::Holders;
 use crate::model::report::Report;
 use crate::model::service::ServiceSpec;
@@ -350,7 +351,7 @@ impl EventLoop {
     pub(super) fn named(&self, name: &str) -> Vec<Named> {
         let named = self.jobs_of_users().filter(|record| record.spec.name == name);
         let mut named: Vec<&JobRecord> = named.collect();
-        named.sort_by_key(|record| record.spec.submitted);
+        named.order_by_key(|record| record.spec.submitted);
         let view = |record: &JobRecord| Named {
             id: record.spec.id,
             owner: record.spec.owner.clone(),

@@ -1,6 +1,6 @@
 //! Performs what the core decides for the services of this home.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use super::EventLoop;
 use crate::api::messages;
@@ -16,12 +16,12 @@ use crate::model::task::TaskId;
 pub(in crate::daemon) struct OwnServices {
     pub(super) scalers: Scalers,
     pub(super) shared: Services,
-    followers: BTreeMap<(JobId, TaskId), Follower>,
+    followers: HashMap<(JobId, TaskId), Follower>,
 }
 
 impl OwnServices {
     pub(in crate::daemon) fn new(shared: Services) -> Self {
-        Self { scalers: Scalers::default(), shared, followers: BTreeMap::new() }
+        Self { scalers: Scalers::default(), shared, followers: HashMap::new() }
     }
 }
 

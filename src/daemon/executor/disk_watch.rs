@@ -1,7 +1,7 @@
 //! Stops a task that is about to fill the disk of the state folder, while others can still save.
 //! Refuses the next task of a user whose ended ones are filling it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs::Metadata;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -61,7 +61,7 @@ struct Shortage {
     written_before: BTreeMap<TaskId, u64>,
     /// The second by which a user's stopped task is gone. What it has left is not held against the
     /// user's other tasks.
-    stopped_at: BTreeMap<String, i64>,
+    stopped_at: HashMap<String, i64>,
 }
 
 /// What the running tasks of one user have written.

@@ -29,6 +29,7 @@ use crate::model::folder::{
     FolderOf, FromFolder, LISTED_MAX, Listed, ListedKind, ToFolder, resolve,
 };
 use crate::model::id::NodeId;
+use crate::model::order::Order as _;
 use crate::model::results::Wanted;
 use crate::model::stream::ProtocolError;
 use crate::model::task::Outcome;
@@ -443,7 +444,7 @@ fn list(folder: &WorkFolder, path: &[u8]) -> io::Result<(Vec<Listed>, bool)> {
 }
 
 fn sorted(mut entries: Vec<Listed>) -> Vec<Listed> {
-    entries.sort_by(|a, b| a.name.cmp(&b.name));
+    entries.order_by(|a, b| a.name.cmp(&b.name));
     entries
 }
 

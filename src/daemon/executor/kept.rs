@@ -20,6 +20,7 @@ use crate::core::policy::files::FileUser;
 use crate::fs::space::Space;
 use crate::model::compat::folder_id::FolderId;
 use crate::model::id::JobId;
+use crate::model::order::{CollectMap as _, Order as _};
 use crate::model::task::TaskId;
 use crate::model::time::WallTime;
 use crate::runtime::{
@@ -95,7 +96,7 @@ impl Launcher {
             self.table.all().into_iter().map(Found::of).filter(|it| is_meant(it.task, &it.kept));
         let archived = self.files.kept(&is_meant).into_iter();
         let archived = archived.map(|(task, kept)| Found { task, kept, local: None });
-        let all: BTreeMap<_, _> = archived.chain(local).map(|it| (it.task, it)).collect();
+        let all: BTreeMap<_, _> = archived.chain(local).map(|it| (it.task, it)).collect_map();
         all.into_values().collect()
     }
 
@@ -156,7 +157,7 @@ impl Launcher {
                 items.extend((item.bytes > 0).then_some((item, &[][..])));
             }
         }
-        items.sort_by_key(|(it, _)| (it.kind != DiskKind::Undelivered, Reverse(it.bytes)));
+        items.order_by_key(|(it, _)| (it.kind != DiskKind::Undelivered, Reverse(it.bytes)));
         let most = if query.brief { BRIEF_MAX } else { ITEMS_MAX };
         let unlisted = items.len().saturating_sub(most);
         let complete = |(item, tasks)| self.complete(item, tasks, query.job.is_some());

@@ -1,7 +1,7 @@
 //! The table of this node's tasks, with the progress and outcome of each: running ones, and ended
 //! ones that are not yet archived. Task streams find their task here.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::io;
 use std::sync::{Arc, OnceLock};
 
@@ -176,7 +176,7 @@ pub(crate) struct Table {
 #[derive(Debug, Default)]
 struct Known {
     known: BTreeMap<TaskId, Arc<LocalTask>>,
-    starting: BTreeMap<TaskId, Arc<Starting>>,
+    starting: HashMap<TaskId, Arc<Starting>>,
     unacknowledged: VecDeque<TaskId>,
 }
 

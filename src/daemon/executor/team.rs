@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use crate::daemon::mesh::reach::socket_address;
 use crate::model::gang::{Team, TeamNode};
 use crate::model::grant::Refusal;
+use crate::model::order::Order as _;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
 
@@ -142,7 +143,7 @@ pub(crate) async fn reach_all(team: &Team) -> Result<Reached, Refusal> {
 /// node `from` one of them, or from one that others do not know.
 fn own_addresses(mut listed: Vec<IpAddr>, from: IpAddr) -> Vec<IpAddr> {
     listed.retain(|address| TcpListener::bind((*address, 0)).is_ok());
-    listed.sort_by_key(|address| *address != from);
+    listed.order_by_key(|address| *address != from);
     if listed.is_empty() {
         listed.push(from);
     }

@@ -1,7 +1,7 @@
 //! Large projects and data that stay in their user's folder. While `gpuvine run` is attached to its
 //! job, it sends such files itself, and this daemon only passes them on.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -25,7 +25,7 @@ const BACK_WITHIN: Duration = Duration::from_secs(3);
 /// The files that users lend. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct DirectSenders {
-    all: Arc<Mutex<BTreeMap<FileHash, Weak<DirectSender>>>>,
+    all: Arc<Mutex<HashMap<FileHash, Weak<DirectSender>>>>,
     /// Changes whenever a user offers a stream.
     offers: watch::Sender<()>,
     started: Instant,

@@ -17,6 +17,7 @@ use crate::daemon::inbox::{Request, Which};
 use crate::model::compat::features::Feature;
 use crate::model::files::FileHash;
 use crate::model::id::NodeId;
+use crate::model::order::Order as _;
 use crate::model::signed::Signed;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
@@ -77,7 +78,7 @@ impl Files {
         mut peers: Vec<NodeId>,
     ) -> bool {
         // Different nodes ask different ones first.
-        peers.sort_by_key(|node| (*node < self.me, *node));
+        peers.order_by_key(|node| (*node < self.me, *node));
         for node in peers.into_iter().take(ASKED_MAX) {
             let slow = until_slow(fetch.left());
             let fetched = self.fetch_from(node, ToSource::Permitted(permit.clone()), fetch);

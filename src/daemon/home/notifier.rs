@@ -8,7 +8,7 @@ mod message;
 mod pauses;
 mod post;
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -53,7 +53,7 @@ const SENDER: &str = "notifications of jobs";
 
 /// The notifications that are being sent, at most one of each job.
 pub(crate) struct Notifier {
-    sending: BTreeMap<JobId, (NotifyEvent, AbortOnDropHandle<()>)>,
+    sending: HashMap<JobId, (NotifyEvent, AbortOnDropHandle<()>)>,
     launcher: Arc<Launcher>,
     members: Arc<AdmissionPolicy>,
     places: Permits,
@@ -65,7 +65,7 @@ impl Notifier {
     pub(crate) fn new(launcher: Arc<Launcher>, members: Arc<AdmissionPolicy>) -> Self {
         let places = Permits::new(REQUESTS_MAX);
         Self {
-            sending: BTreeMap::new(),
+            sending: HashMap::new(),
             launcher,
             members,
             places,

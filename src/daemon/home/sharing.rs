@@ -1,6 +1,6 @@
 //! Follows the files of detached jobs on their way to the nodes that store the jobs' records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -20,7 +20,7 @@ const WANTED_WITHIN: Duration = Duration::from_secs(10);
 pub(crate) struct Jobs {
     /// Whether the files of each job are here, by their manifests.
     held: watch::Sender<BTreeMap<(JobId, FileHash), bool>>,
-    new: Arc<Mutex<BTreeMap<JobId, watch::Sender<Shared>>>>,
+    new: Arc<Mutex<HashMap<JobId, watch::Sender<Shared>>>>,
 }
 
 /// Who has the files of a new job.

@@ -6,16 +6,17 @@ pub(super) mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{ConnectInfo, DefaultBodyLimit, Query, State};
 use axum::routing::post;
-use axum::{Json, Router};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::{Api, Parameters, Peer, User, no_such_path};
 use crate::api::NodeStatus;
 use crate::api::admin::{ActView, Ban, Banned, Invite, Invited};
+use crate::api::json::Json;
 use crate::api::{ApiError, Code};
 use crate::auth::{Deed, Grantee, Roles, Subject, TICKET_USES_MAX, Ticket};
 use crate::core::node::snapshot::Snapshot;

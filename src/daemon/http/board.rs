@@ -4,13 +4,13 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use axum::Json;
 use axum::extract::{ConnectInfo, Path, State};
 use tokio::time::timeout;
 
 use super::{Api, Peer, no_such_path, stopping};
 use crate::api::all_jobs::{AllJobs, AllJobsQuery};
 use crate::api::events::{Events, EventsQuery};
+use crate::api::json::Json;
 use crate::api::mesh::{JobPage, JobsQuery, MeshJob, MeshQuery, MeshView};
 use crate::api::{ApiError, Code, JobView, messages};
 use crate::clock;

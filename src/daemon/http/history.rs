@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use axum::Json;
 use axum::extract::{ConnectInfo, State};
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -17,6 +16,7 @@ use crate::api::Code;
 use crate::api::history::{
     History, HistoryQuery, NodeHistory, Usage, UsageBy, UsageQuery, UsageRow,
 };
+use crate::api::json::Json;
 use crate::api::mesh::SilentNode;
 use crate::api::{ApiError, JobView, NodeRef};
 use crate::clock;
@@ -33,6 +33,7 @@ use crate::daemon::watch::usage_copies::{KEEPERS, keepers};
 use crate::model::cbor;
 use crate::model::id::NodeId;
 use crate::model::id::{JobId, split_element};
+use crate::model::order::Order as _;
 use crate::model::time::{Duration, WallTime};
 
 /// How long the nodes may take together: for a view or a job, and for a report.
@@ -327,7 +328,7 @@ pub(super) async fn usage(
     silent.extend(incomplete);
     let mut rows: Vec<UsageRow> = rows.into_values().collect();
     if by != UsageBy::Day {
-        rows.sort_by(|one, other| other.gpu_secs.total_cmp(&one.gpu_secs));
+        rows.order_by(|one, other| other.gpu_secs.total_cmp(&one.gpu_secs));
     }
     let until = if query.until.is_some() { question.until } else { clock::wall() };
     let reservations = api.reservations(question.since..until);

@@ -11,7 +11,6 @@ pub(super) mod why;
 
 use std::collections::BTreeMap;
 
-use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{ConnectInfo, Path, Query, State};
 use axum::response::{IntoResponse, Response};
@@ -24,6 +23,7 @@ use super::attach::{Pieces, Upgrade, Watch};
 use super::submit::accepted::{STORED_WITHIN, accepted};
 use super::submit::draft::{carried, check_results, draft};
 use super::{Api, Parameters, Peer, User, services, stopping};
+use crate::api::json::Json;
 use crate::api::{ApiError, Code, JobReason, JobView, SubmitAfter, messages};
 use crate::core::jobs::{AFTER_MAX, After, Input};
 use crate::core::node::snapshot::JobSnapshot;

@@ -1,11 +1,11 @@
 //! Requests about the mesh: status, nodes, and waiting for a change.
 
-use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{ConnectInfo, Query, State};
 
 use super::{Api, Parameters, Peer, stopping};
 use crate::api::admin::MemberStatus;
+use crate::api::json::Json;
 use crate::api::{Addresses, ApiError, Changes, Code, NodeView};
 use crate::auth::Expulsion;
 use crate::core::node::snapshot::Snapshot;

@@ -2,7 +2,6 @@
 
 mod routes;
 
-use axum::Json;
 use utoipa::openapi::path::{HttpMethod, OperationBuilder, Parameter, ParameterIn};
 use utoipa::openapi::request_body::RequestBodyBuilder;
 use utoipa::openapi::schema::{Array, Object, Schema};
@@ -12,6 +11,7 @@ use utoipa::openapi::{
 use utoipa::{IntoParams, PartialSchema, ToSchema};
 
 use crate::api::ErrorBody;
+use crate::api::json::Json;
 
 const JSON: &str = "application/json";
 

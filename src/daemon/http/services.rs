@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use axum::Json;
 use axum::extract::{ConnectInfo, Path, Query, State};
 use axum::response::Response;
 use serde_bytes::ByteBuf;
 
 use super::attach::Upgrade;
 use super::{Api, Parameters, Peer, stopping};
+use crate::api::json::Json;
 use crate::api::services::{ServiceView, choose};
 use crate::api::{ApiError, Code, Submit, messages};
 use crate::clock;
@@ -19,6 +19,7 @@ use crate::daemon::inbox::Request;
 use crate::model::compat::task::{Encoded, TaskOptions};
 use crate::model::contact::ContactLimit;
 use crate::model::id::NodeId;
+use crate::model::order::Order as _;
 use crate::model::service::{ServiceSpec, ServiceState, VERSIONS_MAX};
 use crate::model::service_call::{CALLED_MAX, Claim, Intent, Pass, address_variable};
 
@@ -51,7 +52,7 @@ pub(super) async fn list(
 fn views(api: &Api, account: &str, is_admin: bool) -> Vec<ServiceView> {
     let catalog = api.services.catalog.borrow();
     let mut versions: Vec<_> = catalog.iter().collect();
-    versions.sort_by_key(|version| (version.name(), &version.owner, version.listing.rank()));
+    versions.order_by_key(|version| (version.name(), &version.owner, version.listing.rank()));
     versions.into_iter().map(|version| view(api, (account, is_admin), &catalog, version)).collect()
 }
 

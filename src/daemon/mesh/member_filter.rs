@@ -11,7 +11,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use sha2::{Digest as _, Sha256};
@@ -27,6 +27,7 @@ use crate::core::policy::Rights;
 use crate::model::control;
 use crate::model::id::NodeId;
 use crate::model::limits::NODES_MAX;
+use crate::model::order::CollectMap as _;
 use crate::model::report::Report;
 use crate::model::signed::Signed;
 use crate::net::Findings;
@@ -43,7 +44,7 @@ pub(crate) struct MemberFilter {
     /// The value of [`AdmissionPolicy::evicted`] when the proofs were checked.
     evicted: u64,
     /// The highest claim of each node whose report has not arrived yet.
-    claims: BTreeMap<NodeId, Signed<Claim>>,
+    claims: HashMap<NodeId, Signed<Claim>>,
     /// Nodes that have lost their membership since the last `take_expelled`.
     expelled: Vec<NodeId>,
 }
@@ -63,7 +64,7 @@ impl MemberFilter {
             policy,
             proven: BTreeMap::new(),
             evicted: 0,
-            claims: BTreeMap::new(),
+            claims: HashMap::new(),
             expelled: Vec::new(),
         }
     }
@@ -78,7 +79,7 @@ impl MemberFilter {
     pub(crate) fn users(&self) -> BTreeMap<NodeId, String> {
         let named = self.proven.iter().filter_map(|(node, it)| Some((*node, it.user.clone()?)));
         let user = |node| self.policy.with(|it| Some((node, it.user_of(node)?.to_owned())));
-        self.policy.all_expelled().into_iter().filter_map(user).chain(named).collect()
+        self.policy.all_expelled().into_iter().filter_map(user).chain(named).collect_map()
     }
 
     /// What users see of the mesh. The core knows only that an expelled machine has no rights.

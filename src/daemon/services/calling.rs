@@ -16,6 +16,7 @@ use crate::daemon::executor::gate::CONNECTIONS_MAX;
 use crate::fs::permits::Permit;
 use crate::model::backoff::Backoff;
 use crate::model::id::NodeId;
+use crate::model::order::Order as _;
 use crate::model::service_call::{Ask, Awaited, Claim, Intent, Purpose, Refused};
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
@@ -212,7 +213,7 @@ impl Services {
         round: u32,
     ) -> Result<(TaskStream, Arc<()>), Refused> {
         self.failed_at.lock().retain(|_, at| clock::now().since(*at) < AVOIDED_FOR);
-        ready.sort_by_cached_key(|(node, task)| {
+        ready.order_by_cached_key(|(node, task)| {
             let has_failed = self.failed_at.lock().contains_key(node);
             (
                 has_failed,

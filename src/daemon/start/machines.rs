@@ -16,6 +16,7 @@ use crate::daemon::host::memory::{cpus, memory};
 use crate::daemon::mesh::members;
 use crate::daemon::mesh::user_limits;
 use crate::daemon::setup;
+use crate::model::order::Order as _;
 use crate::model::report::{ALL_USERS, ALLOWED_USERS_MAX};
 use crate::model::text::{NAME_RULE, is_name, printable};
 use crate::model::time::Duration;
@@ -29,7 +30,7 @@ pub(super) fn node(
     let Identity { key, own, loaded, .. } = member;
     // The first addresses are dialled first. Each node begins with other servers.
     let mut peers: Vec<_> = loaded.peers.iter().collect();
-    peers.sort_by_key(|(node, peer)| {
+    peers.order_by_key(|(node, peer)| {
         (peer.report.as_ref().is_some_and(|it| it.value().sleeps()), *node < key.id(), *node)
     });
     let remembered = peers.into_iter().flat_map(|(node, peer)| {

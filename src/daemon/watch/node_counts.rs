@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::core::node::Node;
 use crate::core::node::snapshot::{JobStatus, Snapshot};
+use crate::model::order::Order as _;
 use crate::model::time::WallTime;
 
 /// Most users with series of their own. Those with the fewest unended jobs count as [`OTHERS`].
@@ -73,7 +74,7 @@ impl NodeCounts {
 /// At most [`USERS_MAX`] users, and the sum of the others.
 fn bounded(users: BTreeMap<&str, UserJobs>) -> BTreeMap<String, UserJobs> {
     let mut users: Vec<_> = users.into_iter().collect();
-    users.sort_by_key(|(_, jobs)| std::cmp::Reverse(jobs.unended()));
+    users.order_by_key(|(_, jobs)| std::cmp::Reverse(jobs.unended()));
     let mut kept = BTreeMap::<String, UserJobs>::new();
     for (rank, (name, jobs)) in users.into_iter().enumerate() {
         let sum = kept.entry(if rank < USERS_MAX { name } else { OTHERS }.to_owned()).or_default();

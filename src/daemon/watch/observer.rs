@@ -22,6 +22,7 @@ use crate::daemon::inbox::{Inbox, Request};
 use crate::daemon::links::Links;
 use crate::daemon::streams::Streams;
 use crate::model::id::NodeId;
+use crate::model::order::Order as _;
 use crate::model::report::GPUS_MAX;
 use crate::model::stream::{GpuFigures, ToExecutor, ToHome};
 use crate::model::time::{Duration, Instant};
@@ -350,7 +351,7 @@ enum Topic {
 fn followed(snapshot: &Snapshot) -> (BTreeSet<Follower>, Vec<NodeId>) {
     let mut nodes = snapshot.in_join_order();
     nodes.retain(|node| node.state.is_alive());
-    nodes.sort_by_key(|node| node.report().node != snapshot.me);
+    nodes.order_by_key(|node| node.report().node != snapshot.me);
     let others = nodes.split_off(nodes.len().min(FOLLOWED_MAX));
     let followers = nodes.into_iter().flat_map(|node| {
         let report = node.report();

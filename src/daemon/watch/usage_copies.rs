@@ -14,6 +14,7 @@ use crate::daemon::inbox::{Inbox, Request};
 use crate::daemon::streams::Streams;
 use crate::model::cbor;
 use crate::model::id::NodeId;
+use crate::model::order::Order as _;
 use crate::model::time::Duration;
 
 /// How many nodes get a copy.
@@ -27,7 +28,7 @@ const TAKEN_WITHIN: Duration = Duration::from_secs(20);
 pub(crate) fn keepers(snapshot: &Snapshot) -> impl Iterator<Item = NodeId> {
     let mut nodes = snapshot.in_join_order();
     nodes.retain(|node| node.state.is_alive() && node.report().node != snapshot.me);
-    nodes.sort_by_key(|node| !node.report().stays_on());
+    nodes.order_by_key(|node| !node.report().stays_on());
     nodes.into_iter().map(|node| node.report().node)
 }
 

@@ -12,7 +12,7 @@
 //! A node behind a router expects to need relays. It reserves its places at once, and uses them
 //! from its second dial of a peer on.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::num::NonZeroU8;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -44,7 +44,7 @@ pub(super) struct Relaying {
     /// The relays through which this node can be reached.
     reservations: BTreeMap<NodeId, ListenerId>,
     /// The dials through relays that are in progress, and those that wait; one for each peer.
-    dials: BTreeMap<ConnectionId, NodeId>,
+    dials: HashMap<ConnectionId, NodeId>,
     waiting: VecDeque<(NodeId, Vec<NodeId>)>,
     /// Peers that were dialled from behind a router.
     dialled: BTreeSet<NodeId>,

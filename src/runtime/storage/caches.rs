@@ -37,6 +37,7 @@ use super::task_state::make_dir;
 use crate::clock;
 use crate::fs::space::Space;
 use crate::model::grant::Refusal;
+use crate::model::order::Order as _;
 use crate::model::time::{Duration, WallTime};
 use crate::runtime::os::account::Account;
 use crate::runtime::protocol::node_failure;
@@ -245,7 +246,7 @@ pub(crate) fn sweep(
     let latest = latest(&root);
     let found = files.user_folders().filter_map(|folder| Found::new(folder, &latest, now));
     let (mut unused, kept): (Vec<_>, Vec<_>) = found.partition(|it| it.unused_for.is_some());
-    unused.sort_unstable_by_key(|it| Reverse((it.is_replaced, it.unused_for)));
+    unused.order_by_key(|it| Reverse((it.is_replaced, it.unused_for)));
     let mut has_removed_data = false;
     for Found { folder, is_replaced, unused_for } in unused {
         let cause = if is_replaced {

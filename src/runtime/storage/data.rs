@@ -18,6 +18,7 @@ use crate::clock;
 use crate::fs::space::Space;
 use crate::model::data::DataId;
 use crate::model::files::FileHash;
+use crate::model::order::Order as _;
 use crate::model::time::Duration;
 use crate::runtime::os::account::Account;
 
@@ -174,7 +175,7 @@ fn find(root: &Path) -> Vec<DataId> {
             found.push((used, DataId(id)));
         }
     }
-    found.sort_unstable_by(|a, b| b.cmp(a));
+    found.order_by(|a, b| b.cmp(a));
     let mut ids: Vec<DataId> = found.into_iter().map(|(_, id)| id).collect();
     ids.dedup();
     ids

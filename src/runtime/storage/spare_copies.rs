@@ -24,6 +24,7 @@ use super::task_state::make_dir;
 use crate::best_effort;
 use crate::clock;
 use crate::model::files::FileHash;
+use crate::model::order::Order as _;
 use crate::model::time::Duration;
 
 /// Most sets of one user.
@@ -65,7 +66,7 @@ fn sets(folder: &Path) -> Vec<(u64, PathBuf)> {
     let found = fs::read_dir(folder).into_iter().flatten().flatten();
     let set = |it: fs::DirEntry| Some((it.file_name().to_str()?.parse().ok()?, it.path()));
     let mut sets: Vec<_> = found.filter_map(set).collect();
-    sets.sort_unstable_by(|one, other| other.cmp(one));
+    sets.order_by(|one, other| other.cmp(one));
     sets
 }
 

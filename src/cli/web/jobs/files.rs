@@ -2,7 +2,6 @@
 
 use std::fs::File;
 
-use axum::Json;
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
@@ -13,6 +12,7 @@ use tokio_util::io::ReaderStream;
 
 use crate::api::Code;
 use crate::api::client::Client;
+use crate::api::json::Json;
 use crate::cli::copy::Staging;
 use crate::cli::exit::Failure;
 use crate::cli::ls::as_json;

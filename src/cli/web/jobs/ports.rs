@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::Json;
 use axum::extract::{Path, State};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::api::Code;
 use crate::api::client::Client;
+use crate::api::json::Json;
 use crate::cli::forward::{self, Forwarded};
 use crate::cli::web::answer::Refusal;
 use crate::cli::web::worker::{Worker, stopping};

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use crate::content::{Open, Opened, hash};
 use crate::model::files::{Entry, FileHash, Manifest, split};
+use crate::model::order::Order as _;
 
 /// Most bytes in memory.
 const KEPT_MAX: u64 = 32_000_000;
@@ -35,7 +36,7 @@ impl Snapshot {
         let (bytes, mut kept) = groups.remove(&None).unwrap_or_default();
         let mut room = KEPT_MAX.checked_sub(bytes)?;
         let mut groups: Vec<_> = groups.into_values().collect();
-        groups.sort_by_key(|(bytes, _)| *bytes);
+        groups.order_by_key(|(bytes, _)| *bytes);
         for (bytes, entries) in groups {
             let Some(left) = room.checked_sub(bytes) else { break };
             room = left;

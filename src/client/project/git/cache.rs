@@ -16,6 +16,7 @@ use crate::best_effort;
 use crate::client::project::cache::Cache;
 use crate::fs::stamp::Stamp;
 use crate::model::files::{Kind, Manifest};
+use crate::model::order::Order as _;
 use crate::model::time::Duration;
 
 /// How long git may take for one summary.
@@ -86,7 +87,7 @@ fn is_whole(entry: &Path) -> bool {
 /// The names of all that is below a folder, and the sizes of the files.
 fn listing(folder: &Path) -> io::Result<String> {
     let mut entries = fs::read_dir(folder)?.collect::<io::Result<Vec<_>>>()?;
-    entries.sort_by_key(fs::DirEntry::file_name);
+    entries.order_by_key(fs::DirEntry::file_name);
     let mut text = String::new();
     for entry in entries {
         let about = match entry.file_type()?.is_dir() {

@@ -11,6 +11,7 @@ use super::{Earlier, Found, RESULTS_MAX, Scan, What, list};
 use crate::client::progress::size;
 use crate::model::files::ancestors;
 use crate::model::folder::PATTERNS_MAX;
+use crate::model::order::CollectMap as _;
 use crate::model::text::{printable, shorten};
 use crate::model::time::WallTime;
 
@@ -98,7 +99,7 @@ impl Inherited {
         // A folder takes the place of a link that the earlier job has written through.
         let added = all.found.into_iter().filter(|found| taken.contains(&found.path));
         let merged = std::mem::take(&mut scan.found).into_iter().chain(added);
-        let merged: BTreeMap<_, _> = merged.map(|found| (found.path.clone(), found)).collect();
+        let merged: BTreeMap<_, _> = merged.map(|found| (found.path.clone(), found)).collect_map();
         scan.found = merged.into_values().collect();
         let is_whole =
             |path: &[u8]| taken.contains(path) && group.has(path) && !incomplete.contains(path);

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use super::{Found, LeftOut, OPEN_MAX, Search};
 use crate::client::Error;
+use crate::model::order::Order as _;
 
 /// Most files that are looked at together.
 const FILES_MAX: usize = 8_192;
@@ -39,7 +40,7 @@ pub(in crate::client) fn stream_data(
     let mut listed = 0;
     while let Some(mut folder) = search.folders.pop() {
         let mut entries = search.entries(&mut folder)?;
-        entries.sort_by_cached_key(DirEntry::file_name);
+        entries.order_by_cached_key(DirEntry::file_name);
         for entry in entries {
             search.add(&folder, entry)?;
             if search.files.len() + search.scan.found.len() >= FILES_MAX {

@@ -1,6 +1,5 @@
 //! Follows tasks on their nodes, and handles cancellation.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::{ATTEMPTS_MAX, AVOIDED, Effect, Entry, Jobs, REFUSED, REQUEST};
@@ -9,6 +8,7 @@ use crate::model::backoff::Backoff;
 use crate::model::control::{EXCLUDED_MAX, Message, REFUSED_MAX};
 use crate::model::grant::{Grant, Refusal};
 use crate::model::id::{JobId, NodeId};
+use crate::model::order::CollectMap as _;
 use crate::model::outbox::Outbox;
 use crate::model::request::WaitReason;
 use crate::model::task::{Outcome, TaskId};
@@ -39,7 +39,7 @@ impl Jobs {
         let excluded = excluded.map(|(node, _)| (*node, Refusal::NoDirectory));
         let refused = entry.into_iter().flat_map(|entry| &entry.refused);
         let refused = refused.map(|(grant, refusal, _)| (grant.node, refusal.clone()));
-        excluded.chain(refused).collect::<BTreeMap<_, _>>().into_iter()
+        excluded.chain(refused).collect_map().into_iter()
     }
 
     /// Filters tasks whose outcome is stored here, or will never be needed.

@@ -11,6 +11,7 @@ use crate::model::control::{Message, PRESENT_REQUESTS_MAX, ResourceRequest};
 use crate::model::grant::Grant;
 use crate::model::id::{JobId, Leadership, NodeId};
 use crate::model::mandate::Submitter;
+use crate::model::order::Order as _;
 use crate::model::outbox::Outbox;
 use crate::model::renewal::Renewal;
 use crate::model::request::WaitReason;
@@ -60,7 +61,7 @@ impl Jobs {
     fn waiting_in_order(&self) -> Vec<&JobRecord> {
         let waiting = self.jobs.values().filter(|entry| entry.is_requesting());
         let mut records: Vec<_> = waiting.map(|entry| &entry.record).collect();
-        records.sort_by_cached_key(|it| {
+        records.order_by_cached_key(|it| {
             (Reverse(it.spec.priority), it.key.is_none(), it.key, it.spec.submitted)
         });
         let mut ahead = BTreeMap::<&str, usize>::new();
@@ -70,7 +71,7 @@ impl Jobs {
             turns.push((*turn, record));
             *turn += 1;
         }
-        turns.sort_by_key(|(turn, _)| *turn);
+        turns.order_by_key(|(turn, _)| *turn);
         turns.into_iter().map(|(_, record)| record).collect()
     }
 

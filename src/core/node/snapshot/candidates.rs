@@ -10,6 +10,7 @@ use crate::core::scheduler::placement::{Closeness, closeness, matching};
 use crate::model::cbor::is_default;
 use crate::model::id::JobId;
 use crate::model::machine_need::MachineNeed;
+use crate::model::order::Order as _;
 use crate::model::report::{Gpu, LeaseView};
 use crate::model::request::Need;
 use crate::model::time::WallTime;
@@ -111,7 +112,7 @@ impl Snapshot {
         let has_servers = terms.has_servers(could.clone().map(NodeSnapshot::report));
         let could = could.filter(|node| !has_servers || !is_spared(node.report()));
         let mut nearest: Vec<Candidate> = could.map(|node| node.candidate(need)).collect();
-        nearest.sort_by_key(|it| {
+        nearest.order_by_key(|it| {
             let missing = (need.gpus as usize).saturating_sub(it.free);
             (it.state != NodeStatus::Serving, missing, it.node.id)
         });
@@ -189,7 +190,7 @@ impl NodeSnapshot {
             }
         }
         candidate.holders = holders.into_values().collect();
-        candidate.holders.sort_by_key(|holder| std::cmp::Reverse((holder.gpus, holder.machine)));
+        candidate.holders.order_by_key(|holder| std::cmp::Reverse((holder.gpus, holder.machine)));
         candidate
     }
 }

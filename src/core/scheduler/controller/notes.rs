@@ -8,6 +8,7 @@ use super::overdue::OVERDUE_AFTER;
 use crate::core::scheduler::eligibility::has_room;
 use crate::core::scheduler::queue::{Queue, Waiting};
 use crate::model::id::JobId;
+use crate::model::order::Order as _;
 use crate::model::report::Report;
 
 /// So many sentences about nodes fit into one note.
@@ -60,7 +61,7 @@ pub(super) fn obstacles(
     let found =
         fleet.iter().filter_map(|it| Some((it, terms.obstacle(it, &left.bookings, has_room)?)));
     let mut found: Vec<_> = found.collect();
-    found.sort_by_cached_key(|(report, _)| (!report.gpus.iter().any(has_room), &report.name));
+    found.order_by_cached_key(|(report, _)| (!report.gpus.iter().any(has_room), &report.name));
     let told = found.iter().take(OBSTACLES_MAX).map(|(_, obstacle)| obstacle.to_string());
     told.reduce(|all, next| format!("{all}; {next}"))
 }

@@ -15,6 +15,7 @@ use super::{Current, Fleet};
 use crate::core::scheduler::placement::{Placed, could_fill, place};
 use crate::core::scheduler::queue::{GPU_SECS, GpuTime, Priority, Queue, User};
 use crate::model::id::{JobId, NodeId};
+use crate::model::order::CollectMap as _;
 use crate::model::report::{Gpu, LeaseState, LeaseView, Report};
 use crate::model::terms::{CheckedNodes, SHORT};
 use crate::model::time::{Duration, Instant, WallTime};
@@ -331,7 +332,7 @@ impl<'a> Victims<'a> {
         let mut gone = BTreeSet::new();
         let nodes =
             job.nodes.fleet.iter().map(|it| (it.node, self.place_without(&gone, it, job, left)));
-        let mut places: BTreeMap<NodeId, Option<Placed>> = nodes.collect();
+        let mut places: BTreeMap<NodeId, Option<Placed>> = nodes.collect_map();
         let mut fits_if = |index: usize, is_gone: bool| {
             let _ = if is_gone { gone.insert(index) } else { gone.remove(&index) };
             for (report, _) in &self.all[index].tasks {

@@ -2,6 +2,7 @@
 
 use super::{JobTerms, Obstacle};
 use crate::model::id::GpuUuid;
+use crate::model::order::Order as _;
 use crate::model::report::{LeaseView, Report};
 use crate::model::request::Need;
 use crate::model::time::WallTime;
@@ -17,7 +18,7 @@ pub(crate) struct Bookings<'a> {
 impl<'a> Bookings<'a> {
     pub(crate) fn new(rules: &'a UserRules, wall: WallTime) -> Self {
         let mut all: Vec<_> = open_bookings(rules, wall).collect();
-        all.sort_by_key(|(_, it)| it.from);
+        all.order_by_key(|(_, it)| it.from);
         Self { rules, all, wall }
     }
 

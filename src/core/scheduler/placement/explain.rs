@@ -2,6 +2,7 @@
 
 use super::{Rank, could_fill, fit, fits_always_on};
 use crate::model::id::{GpuUuid, NodeId};
+use crate::model::order::Order as _;
 use crate::model::report::{Gpu, Report};
 use crate::model::request::Need;
 
@@ -44,7 +45,7 @@ pub fn explain<'a>(
         fleet.iter().copied().partition(|it| is_enough && it.sleeps() && could_fill(need, it));
     let mut all = explain_among(need, nodes, &open, |_, _| 0);
     all.extend(spared.into_iter().map(|report| (report, Vec::new(), Choice::NotAlwaysOn)));
-    all.sort_by_key(|(.., choice)| Choice::NotNow.max(*choice));
+    all.order_by_key(|(.., choice)| Choice::NotNow.max(*choice));
     all
 }
 
@@ -63,8 +64,8 @@ pub(in crate::core::scheduler) fn explain_among<'a>(
             None => others.push((*report, Vec::new(), Choice::Never)),
         }
     }
-    fits.sort_by(|(a, ..), (b, ..)| a.cmp(b));
-    others.sort_by_key(|(.., choice)| *choice);
+    fits.order_by(|(a, ..), (b, ..)| a.cmp(b));
+    others.order_by_key(|(.., choice)| *choice);
     let last = fits.get(nodes.saturating_sub(1)).map(|(rank, ..)| rank);
     let choice = |rank| last.map_or(Choice::TooFewNodes, |last| compare(rank, last));
     let fits = fits.iter().map(|(rank, report, gpus)| (*report, gpus.clone(), choice(rank)));

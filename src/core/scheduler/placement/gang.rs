@@ -2,6 +2,7 @@
 
 use super::{Placed, could_fill, feasible, place};
 use crate::model::id::{GpuUuid, NodeId};
+use crate::model::order::Order as _;
 use crate::model::report::Report;
 use crate::model::request::{Best, Need};
 use crate::model::text::name_order as order;
@@ -24,7 +25,7 @@ pub fn place_on_each(
         if places.len() >= nodes {
             let name = |node| all.iter().find(|it| it.node == node).map(|it| order(&it.name));
             if nodes > 1 {
-                places.sort_by_cached_key(|placed| name(placed.0));
+                places.order_by_cached_key(|placed| name(placed.0));
             }
             return Some(places);
         }

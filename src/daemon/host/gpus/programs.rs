@@ -10,6 +10,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
 
 use crate::gpu::Process;
+use crate::model::order::Order as _;
 use crate::model::report::GpuProcess;
 use crate::runtime::task_above;
 
@@ -66,7 +67,7 @@ pub(super) fn examine(listed: &[Process], ignored: &Ignored) -> Vec<GpuProcess> 
     };
     let mut found: Vec<GpuProcess> = listed.iter().filter_map(examine).collect();
     // GPU drivers return them in any order.
-    found.sort_by_key(|process| process.pid);
+    found.order_by_key(|process| process.pid);
     found
 }
 

@@ -1,6 +1,5 @@
 //! Members that are not there: lists those that were last seen long ago, and calls one lost.
 
-use axum::Json;
 use axum::body::Body;
 use axum::extract::{ConnectInfo, State};
 use axum::http;
@@ -10,6 +9,7 @@ use tokio::time::timeout;
 
 use super::{invalid, parse};
 use crate::api::admin::{Continued, Lost};
+use crate::api::json::Json;
 use crate::api::{ApiError, Code, ErrorBody, NodeStatus};
 use crate::auth::Deed;
 use crate::core::node::snapshot::{NodeSnapshot, Snapshot};

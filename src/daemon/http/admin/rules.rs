@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{ConnectInfo, State};
 use humantime::format_duration;
@@ -11,6 +10,7 @@ use humantime::format_duration;
 use super::{affected, check_user, invalid, parse};
 use crate::api::admin::{LimitChange, Limits, NewReservation, ReservationChange, Reservations};
 use crate::api::history::ReservationView;
+use crate::api::json::Json;
 use crate::api::{ApiError, Code, Submit, messages};
 use crate::clock;
 use crate::core::node::snapshot::Snapshot;
@@ -24,6 +24,7 @@ use crate::daemon::views;
 use crate::model::change::SECS_MAX;
 use crate::model::compat::features::Feature;
 use crate::model::gpu_spec::GpuSpec;
+use crate::model::order::Order as _;
 use crate::model::report::{ALL_USERS, Gpu, GpuHealth, LeaseView, Report};
 use crate::model::request::Need;
 use crate::model::task::TimeLimit;
@@ -66,7 +67,7 @@ impl Api {
         let found =
             bookings(&rules).filter(|(_, it)| it.from < period.end && it.until > period.start);
         let mut all: Vec<_> = found.map(views::reservation).collect();
-        all.sort_by(|one, other| one.from.cmp(&other.from));
+        all.order_by(|one, other| one.from.cmp(&other.from));
         all
     }
 
@@ -291,9 +292,9 @@ pub(in crate::daemon::http) async fn change_reservation(
     drop(only_one);
     let unreached = messages::unreached(&api.unreached().await?);
     let jobs = affected::by_rules(&api, &peer, &before).await?;
-    let mut answer = reservations(State(api)).await?;
+    let Json(mut answer) = reservations(State(api)).await?;
     answer.warnings.extend(jobs.into_iter().chain(unreached));
-    Ok(answer)
+    Ok(Json(answer))
 }
 
 /// Chooses the GPUs of a reservation: on few nodes, and those first that are certain to be free.

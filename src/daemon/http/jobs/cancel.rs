@@ -1,12 +1,12 @@
 //! Cancels one job, or many with one request.
 
-use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{ConnectInfo, Path, Query, State};
 use futures::future::join_all;
 
 use super::{access, find, stored_change};
 use crate::api::client::{CANCELLED_MAX, Cancellation, JobIds};
+use crate::api::json::Json;
 use crate::api::{ApiError, Code, JobView};
 use crate::auth::Deed;
 use crate::core::jobs::Input;

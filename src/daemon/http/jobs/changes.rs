@@ -1,6 +1,5 @@
 //! Requests that change a job's time limit, priority or name, or start it again.
 
-use axum::Json;
 use axum::body::{Body, Bytes};
 use axum::extract::{ConnectInfo, Path, Request, State};
 use axum::response::{IntoResponse, Response};
@@ -8,6 +7,7 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::{change_job, find, find_whole};
+use crate::api::json::Json;
 use crate::api::{ApiError, Code, JobView, messages};
 use crate::clock;
 use crate::core::jobs::Input;

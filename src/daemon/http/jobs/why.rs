@@ -1,9 +1,9 @@
 //! Requests to explain the state of a job.
 
-use axum::Json;
 use axum::extract::{ConnectInfo, Path, State};
 
 use super::find;
+use crate::api::json::Json;
 use crate::api::{ApiError, Why, messages};
 use crate::core::node::snapshot::JobStatus;
 use crate::daemon::http::{Api, Peer};

@@ -4,7 +4,6 @@
 use std::io;
 use std::sync::Arc;
 
-use axum::Json;
 use axum::extract::{ConnectInfo, Path, State};
 use axum::http;
 use axum::response::Response;
@@ -16,6 +15,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::api::disk::{Clean, Cleaned, Delivered, DiskQuery, Disks, NodeDisk, OutputFollower};
+use crate::api::json::Json;
 use crate::api::mesh::SilentNode;
 use crate::api::{ApiError, Code, DeliveryState, NodeRef};
 use crate::auth::Deed;
@@ -229,7 +229,12 @@ pub(in crate::daemon::http) async fn open_folder(
     let silent = |why| Code::NoAnswer.error(format!("the node with task {name} {why}"));
     let owns =
         api.order(&peer, node, Order::Owns(name.clone()), TOLD_WITHIN).await.map_err(silent)?;
-    let unknown = || Code::NoFiles.error(format!("the node has no ended task {name} of yours"));
+    let unknown = || {
+        Code::NoFiles.error(format!(
+            "the node has no files of yours under the id {name}: no job has started with them, \
+             or they were removed"
+        ))
+    };
     let task = task_of(&name).filter(|_| owns).ok_or_else(unknown)?;
     let stream = folder::stream_to(&api, node, FolderOf { task, secret: 0, element }).await;
     folder::pass_on(&api, upgrade, stream.map_err(|why| silent(format!("is away: {why}")))?)

@@ -1,6 +1,5 @@
 //! Requests to drain a node: it takes no new tasks, and its running tasks continue.
 
-use axum::Json;
 use axum::body::{Body, Bytes};
 use axum::extract::{ConnectInfo, State};
 use axum::http::Request;
@@ -8,6 +7,7 @@ use axum::http::header::{CONTENT_TYPE, HOST};
 use axum::response::{IntoResponse as _, Response};
 
 use crate::api::admin::Drained;
+use crate::api::json::Json;
 use crate::api::{ApiError, Code, Drain, NodeView};
 use crate::auth::Deed;
 use crate::core::policy::Action;

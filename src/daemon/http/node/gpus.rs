@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::extract::{ConnectInfo, Query, State};
 use parking_lot::Mutex;
 
+use crate::api::json::Json;
 use crate::api::{ApiError, GpuView};
 use crate::clock;
 use crate::core::node::snapshot::GpuStatus;

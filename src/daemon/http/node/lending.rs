@@ -1,9 +1,9 @@
 //! Requests to lend this workstation, and to take it back.
 
-use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{ConnectInfo, State};
 
+use crate::api::json::Json;
 use crate::api::lending::{Hours, LendingChange, LendingView};
 use crate::api::{ApiError, Code};
 use crate::clock;
@@ -83,12 +83,12 @@ pub(in crate::daemon::http) async fn change(
     stored.map_err(|error| {
         Code::NotStored.error(format!("this holds only until the daemon restarts: {error}"))
     })?;
-    let mut view = show(State(api.clone())).await?;
+    let Json(mut view) = show(State(api.clone())).await?;
     drop(only_one);
     if view.owner.is_some() {
         view.warnings = affected::by_closing(&api, &peer, &mesh).await?;
     }
-    Ok(view)
+    Ok(Json(view))
 }
 
 /// `member` is the user that the membership of this node names.

@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
+use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::{ConnectInfo, Path, Query, Request, State};
 use axum::http::header::HOST;
 use axum::response::Response;
 use axum::routing::{get, post};
-use axum::{Json, Router};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
+use crate::api::json::Json;
 use crate::api::maintenance::{Checked, ProgramView, Reach, Setup};
 use crate::api::{ApiError, Code, JobStatus};
 use crate::auth::Deed;
@@ -27,6 +28,7 @@ use crate::daemon::upgrade::{Health, Upgrades, in_upgrade};
 use crate::fs::permits::Permits;
 use crate::model::files::FileHash;
 use crate::model::id::NodeId;
+use crate::model::order::Order as _;
 use crate::model::report::GpuHealth;
 use crate::model::time::{Duration, WallTime};
 use crate::runtime::shown_program;
@@ -221,7 +223,7 @@ pub(in crate::daemon::http) async fn reachability(
     let snapshot = api.ask(inbox::Request::Snapshot).await?;
     let mut others = snapshot.in_join_order();
     others.retain(|node| node.state.is_alive() && node.report().node != snapshot.me);
-    others.sort_by_key(|node| node.report().sleeps());
+    others.order_by_key(|node| node.report().sleeps());
     let tries = others.iter().take(TRIED_MAX).map(|node| node.report().node).map(async |node| {
         let asked = async {
             let request =

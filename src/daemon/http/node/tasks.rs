@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use axum::Json;
 use axum::extract::{ConnectInfo, Path, Query, State};
 
+use crate::api::json::Json;
 use crate::api::{ApiError, Code, JobReason, JobView};
 use crate::auth::Deed;
 use crate::core::node::snapshot::JobSnapshot;

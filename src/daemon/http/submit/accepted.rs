@@ -1,9 +1,9 @@
 //! Waits until a detached job is safe from the loss of this machine, and says so if it is not.
 
-use axum::Json;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::api::json::Json;
 use crate::api::{ApiError, Code, JobReason, JobView};
 use crate::core::jobs::Input;
 use crate::core::node::snapshot::{JobSnapshot, JobStatus};

@@ -1,10 +1,10 @@
 //! Requests to make a job of a process that gpuvine has not started, so that a lab can begin to use
 //! it while its programs run.
 
-use axum::Json;
 use axum::extract::{ConnectInfo, Path, Query, State};
 
 use super::draft::check_name;
+use crate::api::json::Json;
 use crate::api::{ApiError, Code, JobReason, JobView};
 use crate::core::node::snapshot::JobSnapshot;
 use crate::core::policy::Action;

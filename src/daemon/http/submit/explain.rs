@@ -4,9 +4,10 @@ use std::cmp::Reverse;
 
 use axum::body::Bytes;
 use axum::extract::{ConnectInfo, State};
-use axum::{Json, http};
+use axum::http;
 
 use super::draft::{draft, parse};
+use crate::api::json::Json;
 use crate::api::{ApiError, Explained, ExplainedNode, messages};
 use crate::clock;
 use crate::core::node::snapshot::Snapshot;
@@ -17,6 +18,7 @@ use crate::core::scheduler::placement::{Choice, closeness};
 use crate::daemon::http::{Api, Peer, admin, no_such_path, services};
 use crate::daemon::inbox::Request;
 use crate::daemon::watch::members_api;
+use crate::model::order::Order as _;
 use crate::model::request::Need;
 use crate::model::terms::Terms;
 use crate::model::time::Duration;
@@ -57,7 +59,7 @@ pub(in crate::daemon::http) async fn explain(
     let living = mesh.nodes.values().filter(|node| node.state.is_alive() && node.may_run_tasks);
     let fleet: Vec<_> = living.map(|node| node.report()).collect();
     let mut all = job.choices(&fleet, &Bookings::new(&rules, clock::wall()));
-    all.sort_by_key(|it| prediction.places.iter().all(|(node, _)| *node != it.report.node));
+    all.order_by_key(|it| prediction.places.iter().all(|(node, _)| *node != it.report.node));
     if let Some(pipeline) = &mut draft.command_line.details.pipeline {
         pipeline.nodes = for_shared_path(&all, &job, &mesh, is_element && replicas != Some(1));
     }
@@ -100,7 +102,7 @@ fn for_shared_path(
         Err(obstacle) => matches!(obstacle, Obstacle::Reserved { .. }),
     };
     let mut open: Vec<_> = all.iter().filter(is_open).collect();
-    open.sort_by_cached_key(|NodeChoice { report, choice, .. }| {
+    open.order_by_cached_key(|NodeChoice { report, choice, .. }| {
         // All elements run on that node, so the tightest fit would be the slowest.
         let node = mesh.nodes.get(&report.node).filter(|_| has_several && job.need.gpus > 0);
         let room = node.map(|it| it.candidate(job.need)).map(|it| (it.free, it.matching));

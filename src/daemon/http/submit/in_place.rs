@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{ConnectInfo, State};
 use parking_lot::Mutex;
 
 use super::draft::draft;
 use crate::api::client::in_place::{InPlace, InPlaceNodes};
+use crate::api::json::Json;
 use crate::api::{ApiError, Code};
 use crate::clock;
 use crate::core::policy::Action;
@@ -17,6 +17,7 @@ use crate::core::scheduler::eligibility::{JobTerms, is_spared};
 use crate::daemon::http::{Api, Peer};
 use crate::daemon::inbox::Request;
 use crate::model::id::{Incarnation, NodeId};
+use crate::model::order::CollectMap as _;
 use crate::model::stream::{ToExecutor, ToHome};
 use crate::model::time::{Duration, Instant};
 
@@ -127,7 +128,7 @@ pub(in crate::daemon::http) async fn nodes(
     open.retain(|node, incarnation| !known.contains_key(&(*node, *incarnation)));
     let sees = || ToExecutor::Sees { folder: folder.clone(), token, owner: owner.clone() };
     let answers = api.streams.ask(SEEN_WITHIN, |node| open.contains_key(&node).then(sees)).await;
-    let answers: BTreeMap<_, _> = answers.into_iter().collect();
+    let answers: BTreeMap<_, _> = answers.into_iter().collect_map();
     let has_waited = clock::now().since(now) >= SEEN_WITHIN;
     let found = open.into_iter().filter_map(|start| match answers.get(&start.0) {
         Some(ToHome::Sees(true)) => Some((start, Answer::Sees)),

@@ -6,6 +6,7 @@ use super::Administration;
 use crate::api::ApiError;
 use crate::api::admin::{ActScope, ActView};
 use crate::auth::{Act, Deed, Subject};
+use crate::model::order::Order as _;
 use crate::model::time::WallTime;
 use crate::model::user_rule::UserRule;
 
@@ -26,7 +27,7 @@ impl Administration {
             all.extend(local.map(|act| (Arc::new(act), ActScope::Local)));
             // A back-dated act is listed, too.
             all.retain(|(act, _)| act.at.max(act.arrived) >= since);
-            all.sort_unstable_by_key(|(act, _)| (act.at, act.id));
+            all.order_by_key(|(act, _)| (act.at, act.id));
             all.iter().map(|(act, scope)| this.view(act, *scope)).collect()
         })
         .await

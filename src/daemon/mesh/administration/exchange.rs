@@ -26,6 +26,7 @@ use crate::daemon::streams::Streams;
 use crate::daemon::watch::members_api;
 use crate::model::cbor;
 use crate::model::id::NodeId;
+use crate::model::order::CollectMap as _;
 use crate::model::time::Duration;
 use crate::spawn;
 
@@ -124,7 +125,7 @@ impl Administration {
     /// admin's next command and does not depend on a laptop that is closed at once.
     pub(super) async fn spread(&self) {
         let subscribe = |(node, digest): (&NodeId, &watch::Sender<_>)| (*node, digest.subscribe());
-        let mut nodes: BTreeMap<_, _> = self.announced.lock().iter().map(subscribe).collect();
+        let mut nodes: BTreeMap<_, _> = self.announced.lock().iter().map(subscribe).collect_map();
         nodes.retain(|node, _| self.policy.with(|it| it.has_acts(*node)));
         until_announced(nodes.into_values(), self.digest.subscribe()).await;
     }

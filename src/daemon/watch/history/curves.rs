@@ -9,6 +9,7 @@ use super::series::{COARSE, FINE};
 use super::{HistoryReader, NodeQuery};
 use crate::api::history::{Curves, NodeHistory, Tenure};
 use crate::model::id::GpuUuid;
+use crate::model::order::Order as _;
 use crate::model::task::TaskId;
 use crate::model::time::WallTime;
 
@@ -42,14 +43,14 @@ pub(super) fn read(history: &HistoryReader<'_>, question: &NodeQuery) -> io::Res
     };
     tenures_omitted += keep_longest(&mut tasks, question.tenures);
     let mut tenures: Vec<Tenure> = tasks.into_values().map(tenure).collect();
-    tenures.sort_by(|one, other| one.since.cmp(&other.since));
+    tenures.order_by(|one, other| one.since.cmp(&other.since));
     Ok(NodeHistory { curves, tenures, tenures_omitted, ..NodeHistory::default() })
 }
 
 /// Keeps running tasks and the longest others, and returns how many it has removed.
 fn keep_longest(tasks: &mut BTreeMap<TaskId, (Slice, bool)>, most: usize) -> usize {
     let mut all: Vec<_> = std::mem::take(tasks).into_iter().collect();
-    all.sort_by_key(|(_, (slice, is_running))| {
+    all.order_by_key(|(_, (slice, is_running))| {
         Reverse((*is_running, slice.until.0.saturating_sub(slice.since.0)))
     });
     let removed = all.len().saturating_sub(most);
@@ -122,7 +123,7 @@ fn curves(
             add(sample, 2 * COARSE_STEP);
         }
     })?;
-    cards.sort_by_key(|card| card.index);
+    cards.order_by_key(|card| card.index);
     let of = |card: &Card| curve(card, points.remove(&card.uuid).unwrap_or_default());
     Ok(cards.into_iter().map(of).collect())
 }

@@ -1,6 +1,6 @@
 //! Adds up the slices of one node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 
 use serde::{Deserialize, Serialize};
@@ -10,6 +10,7 @@ use super::series::{DAY, USAGE};
 use super::{HistoryReader, NodeQuery};
 use crate::api::history::{UsageBy, UsageRow};
 use crate::model::card::card_memory;
+use crate::model::order::Order as _;
 use crate::model::task::TaskId;
 use crate::model::time::WallTime;
 
@@ -48,10 +49,10 @@ impl NodeUsage {
 
 pub(super) fn read(history: &HistoryReader<'_>, question: &NodeQuery) -> io::Result<NodeUsage> {
     let latest = WallTime(history.now.0.saturating_add(DAY));
-    let mut sums = Sums { question, latest, rows: BTreeMap::new(), counted: BTreeMap::new() };
+    let mut sums = Sums { question, latest, rows: BTreeMap::new(), counted: HashMap::new() };
     let damaged = history.slices(question, |slice, _| sums.add(slice))?;
     let mut rows: Vec<UsageRow> = sums.rows.into_values().collect();
-    rows.sort_by(|one, other| other.gpu_secs.total_cmp(&one.gpu_secs));
+    rows.order_by(|one, other| other.gpu_secs.total_cmp(&one.gpu_secs));
     if rows.len() > ROWS_MAX {
         let mut others = UsageRow { key: OTHERS.into(), ..UsageRow::default() };
         rows.drain(ROWS_MAX..).for_each(|row| others.add(&row));
@@ -67,7 +68,7 @@ struct Sums<'a> {
     latest: WallTime,
     rows: BTreeMap<String, UsageRow>,
     /// Until when each task is counted. A slice that was written twice adds nothing.
-    counted: BTreeMap<TaskId, WallTime>,
+    counted: HashMap<TaskId, WallTime>,
 }
 
 impl Sums<'_> {

@@ -1,13 +1,14 @@
 //! Chooses the order in which ended tasks lose their files. `removal.rs` decides whether they may.
 //! This module does no I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use humantime::format_duration;
 
 use super::{Files, Record};
 use crate::model::id::JobId;
+use crate::model::order::Order as _;
 use crate::model::task::TaskId;
 use crate::model::time::{Duration, WallTime};
 use crate::runtime::storage::keeping::{Left, Owed, ResultsState};
@@ -46,7 +47,7 @@ pub(crate) struct Limits {
 #[derive(Debug, Default)]
 pub(super) struct Retention {
     /// What was delivered of tasks whose records are still to come.
-    early_deliveries: BTreeMap<TaskId, Vec<(Left, WallTime)>>,
+    early_deliveries: HashMap<TaskId, Vec<(Left, WallTime)>>,
     pub(super) kept: BTreeMap<TaskId, Kept>,
     /// The values of [`Kept::whose`], so that each is in memory once.
     users: BTreeSet<Arc<(String, String)>>,
@@ -250,7 +251,7 @@ impl Retention {
     /// Some tasks in the order in which they go: what their user has, then the oldest.
     fn in_order(&self, is_meant: impl Fn(&Kept) -> bool) -> Vec<(&TaskId, &Kept)> {
         let mut found: Vec<_> = self.kept.iter().filter(|(_, kept)| is_meant(kept)).collect();
-        found.sort_by_key(|(_, kept)| (kept.has_unnamed_files(), kept.since()));
+        found.order_by_key(|(_, kept)| (kept.has_unnamed_files(), kept.since()));
         found
     }
 
@@ -281,7 +282,7 @@ impl Retention {
         let most = self.by_owner(|_| 1).into_iter().max_by_key(|(_, count)| *count);
         let (owner, _) = most.unwrap_or_default();
         let mut found = self.in_order(|kept| kept.whose.0 == owner);
-        found.sort_by_key(|(_, kept)| (kept.has_unnamed_files(), kept.owed.output));
+        found.order_by_key(|(_, kept)| (kept.has_unnamed_files(), kept.owed.output));
         let why = || format!("the node keeps the files of at most {KEPT_MAX} tasks");
         let removal =
             |(task, kept): (&TaskId, &Kept)| kept.removal(*task, Cause::Count, needs, why);

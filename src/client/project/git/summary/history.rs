@@ -7,6 +7,7 @@ use std::path::{Component, Path};
 use super::{Git, write_file};
 use crate::client::project::git::GitError;
 use crate::client::project::git::folders::{GitFolders, read_small};
+use crate::model::order::CollectMap as _;
 
 /// How many commits a summary has besides those since the last tag, and how many at most. A longer
 /// history is cut off, as in a shallow clone.
@@ -80,7 +81,7 @@ impl History {
     /// Each line has a value and a name. An annotated tag has a second line with its commit.
     fn add_refs(&mut self, refs: &str) {
         let lines = refs.lines().filter_map(|line| line.split_once(' '));
-        let values: BTreeMap<_, _> = lines.map(|(value, name)| (name, value)).collect();
+        let values: BTreeMap<_, _> = lines.map(|(value, name)| (name, value)).collect_map();
         for (name, commit) in &values {
             let name = name.strip_suffix("^{}").unwrap_or(name);
             let is_kept = REFS.iter().any(|folder| name.starts_with(folder));

@@ -3,7 +3,7 @@
 //! Large unchanged files lack their contents, so unchanged files are marked "assume unchanged", and
 //! git never compares them. A file that is not sent looks as it is in `HEAD`, and is marked too.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -83,7 +83,7 @@ impl Index {
         {
             files.entry(path).or_default().status = letters.get(..2);
         }
-        let mut visible = Visible { sent, rules: BTreeMap::new() };
+        let mut visible = Visible { sent, rules: HashMap::new() };
         let mut contents = Vec::new();
         for (path, file) in &files {
             let needed = index.add(path, file, &mut visible);
@@ -191,7 +191,7 @@ fn records(printed: &[u8]) -> impl Iterator<Item = ([&str; 3], &[u8])> {
 struct Visible<'a> {
     sent: &'a Sent<'a>,
     /// The `.gpuvineignore` of each folder that was looked at.
-    rules: BTreeMap<PathBuf, Option<Gitignore>>,
+    rules: HashMap<PathBuf, Option<Gitignore>>,
 }
 
 impl Visible<'_> {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::core::jobs::stream::Piece;
+use crate::model::order::Order as _;
 use crate::model::redraws::Redraws;
 use crate::model::stream::{DATA_MAX, Offsets, Output};
 
@@ -47,7 +48,7 @@ impl LastLines {
                 lines.push((latest, output, line));
             }
         }
-        lines.sort_by_key(|(written, ..)| *written);
+        lines.order_by_key(|(written, ..)| *written);
         let mut pieces = Vec::new();
         for run in lines.chunk_by(|a, b| a.1 == b.1) {
             let bytes: Vec<u8> = run.iter().flat_map(|(.., line)| line).copied().collect();

@@ -1,5 +1,7 @@
 //! Translates Poetry's notation for versions, such as `^1.2`, into that of pip (PEP 440).
 
+use crate::model::order::Order as _;
+
 /// The operators that may begin a condition. Longer ones come first.
 const OPERATORS: [&str; 11] = ["===", "==", "!=", "~=", ">=", "<=", ">", "<", "=", "^", "~"];
 
@@ -20,7 +22,7 @@ pub(super) fn specifiers(constraint: &str) -> Option<String> {
                 })
             };
             let mut all = all.to_vec();
-            all.sort_by_key(|conditions| conditions.first().map(|(_, version)| numbers(version)));
+            all.order_by_key(|conditions| conditions.first().map(|(_, version)| numbers(version)));
             bound(all.first()?, ">=").into_iter().chain(bound(all.last()?, "<=")).collect()
         }
     };
