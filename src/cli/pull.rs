@@ -14,7 +14,6 @@ use crate::api::Code;
 use crate::api::JobView;
 use crate::api::client::Client;
 use crate::api::disk::{Delivered, DiskItem, DiskKind, DiskQuery, DiskTask, Disks};
-use crate::api::messages;
 use crate::client::job::JobOptions;
 use crate::client::pipeline::arrival::shared_paths;
 use crate::client::pipeline::registry::Registry;
@@ -80,6 +79,12 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     let own = if is_backup { Ok(true) } else { Box::pin(own_files(&job, &mut pull)).await };
     let is_all = match (own, shared) {
         (Err(failure), Some(is_all)) if failure.error.is(Code::NoFiles) => is_all,
+        (Err(failure), None) if failure.error.is(Code::NoFiles) && !pull.has_ended => {
+            let error = Code::NoFiles
+                .error(format!("job {job} has not ended, so there is nothing to pull"));
+            let hint = format!("wait for it with `gpuvine wait {job}`, or use `gpuvine cp`");
+            return Err(error.hint(hint).into());
+        }
         (is_all, shared) => is_all? && shared != Some(false),
     };
     let sum = json!({ "job": pull.job, "files": pull.sum.files, "bytes": pull.sum.bytes });
@@ -89,19 +94,6 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         _ => received(&pull.sum),
     })?;
     Ok(if is_all { Exit::Done } else { Exit::Failed })
-}
-
-/// The error for a job of which no node has an ended task.
-async fn no_files(name: &str, client: &Client) -> Failure {
-    let error = match client.job(name).await {
-        Ok(job) if !job.state.is_ended() => Code::NoFiles
-            .error(format!("`pull` needs a job that has ended, but {}", messages::job_state(&job)))
-            .hint(format!("wait for it with `gpuvine wait {}`, or use `gpuvine cp`", job.id)),
-        _ => Code::NoFiles
-            .error(format!("no node has files that job {name} has left"))
-            .hint("`gpuvine ls` lists those of a running job, or says why they are gone"),
-    };
-    error.into()
 }
 
 /// Gets what the tasks of a job have left, and returns whether that was all.
@@ -122,7 +114,9 @@ async fn own_files(text: &str, pull: &mut Pull<'_>) -> Result<bool, Failure> {
     // The latest attempt comes first. Of a job over several nodes, only one task has the results.
     tasks.order_by_key(|(.., task)| std::cmp::Reverse((task.wanted.is_some(), &task.ended)));
     let Some((node, job, first)) = tasks.first().copied() else {
-        return Err(no_files(text, client).await);
+        let error = Code::NoFiles.error(format!("no node has files that job {text} has left"));
+        return Err(Failure::from(error)
+            .hint("`gpuvine ls` lists those of a running job, or says why they are gone"));
     };
     if !first.is_batch && first.wanted.is_some() && !pull.wants_all {
         tasks.truncate(1);

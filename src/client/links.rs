@@ -30,7 +30,7 @@ impl Links {
             }
         }
         let awaited: BTreeMap<_, _> =
-            awaited.iter().map(|it| (*it, resolved(root, it))).collect_map();
+            awaited.iter().map(|pattern| (*pattern, resolved(root, pattern))).collect_map();
         for data in data.iter().filter(|_| !awaited.is_empty()) {
             for source in data.folder().into_iter().flat_map(with_targets) {
                 let overlaps = |real: &Path| real.starts_with(&source) || source.starts_with(real);

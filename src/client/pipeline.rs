@@ -223,7 +223,7 @@ impl Planner<'_> {
         let is_open = |it: &Record| !it.is_fresh && !moved.contains(&it.shared.id.to_string());
         all.retain(|it| !self.is_fresh && (is_open(it) || continues(it)));
         // After `serve --fresh`, a path has two records until the old version's data has come home.
-        all.order_by_key(|it| !continues(it));
+        all.order_by_key(|record| !continues(record));
         Ok(all)
     }
 

@@ -295,7 +295,7 @@ impl Destination {
         renameat(folder, new, folder, name.as_slice())?;
         tracing::debug!(
             path = ?String::from_utf8_lossy(&join(split(path).0, &name)),
-            "wrote a downloaded file: no local edit is at this path"
+            "wrote a downloaded file: no local edit was in its place"
         );
         self.note_inode(folder, path);
         self.note(folder, &name, path, &entry.kind)

@@ -57,7 +57,7 @@ impl CommandLocation {
         }
         let command = command.to_string_lossy();
         let mut variables = environ(&in_terminal(&command).unwrap_or_else(|| command.to_string()));
-        variables.retain(|(name, _)| PREPARED.iter().any(|it| name == it));
+        variables.retain(|(name, _)| PREPARED.iter().any(|prepared| name == prepared));
         Some(Self::Here(variables))
     }
 

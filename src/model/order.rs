@@ -1,8 +1,8 @@
 //! Sorted lists and maps that are quick to compile.
 //!
 //! The sorts of the standard library are compiled again for each closure, with about 30 functions
-//! each. So is the sort within each `collect()` into a `BTreeMap`. Use this module unless a profile
-//! shows the sort.
+//! each. So is the sort within each `collect()` into a `BTreeMap`. Use the standard library only
+//! where a profile shows that the sort takes time.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

@@ -184,7 +184,7 @@ pub(crate) struct Started {
 impl Started {
     /// The rank of the node of each process, by the number of the process.
     pub(super) fn ranks(&self) -> BTreeMap<u32, usize> {
-        (0..).zip(self.nodes.iter().map(|it| it.0)).collect_map()
+        (0..).zip(self.nodes.iter().map(|node| node.0)).collect_map()
     }
 }
 

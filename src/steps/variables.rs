@@ -87,7 +87,7 @@ impl Context<'_> {
             return sent.map(|(name, value)| (name.clone(), Change::Set(value.clone()))).collect();
         }
         let sent: BTreeMap<&[u8], &[u8]> =
-            step.variables.iter().map(|it| (&it.0[..], &it.1[..])).collect_map();
+            step.variables.iter().map(|variable| (&variable.0[..], &variable.1[..])).collect_map();
         let changed = sent.iter().filter_map(|(name, value)| {
             Some((*name, Change::between(place.variables.get(OsStr::from_bytes(name)), value)?))
         });

@@ -324,12 +324,12 @@ async fn a_shell_follows_edits_but_gets_nothing_that_was_ignored() {
 }
 
 #[deadline::test]
-async fn pull_says_that_its_job_is_still_running() {
+async fn pull_says_that_its_job_has_not_ended() {
     let mut desk = Desk::new(&[("code", "first")]).await;
     desk.start(&[]).await;
     let job = &desk.job;
     let message = format!(
-        "gpuvine: `pull` needs a job that has ended, but job {job} is running\n\
+        "gpuvine: job {job} has not ended, so there is nothing to pull\n\
          hint: wait for it with `gpuvine wait {job}`, or use `gpuvine cp`\n"
     );
     assert_eq!(desk.call(&["pull", job]).await, (1, String::new(), message));

@@ -22,7 +22,7 @@ async fn the_log_of_a_command_says_what_became_of_each_file_and_has_no_secret() 
     for entry in [
         "sending: the content is new path=train.sh",
         r#"left out of the upload path="ignored" reason=".gitignore""#,
-        r#"no local edit is at this path path="model""#,
+        r#"no local edit was in its place path="model""#,
         "ignored: cannot save the submission in",
     ] {
         assert!(log.contains(entry), "no `{entry}` in: {log}");

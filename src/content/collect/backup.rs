@@ -35,7 +35,7 @@ impl Source {
             .left_out
             .iter()
             .filter(|(_, why)| Omission::parse(why) == Omission::BeingWritten)
-            .map(|it| &it.0);
+            .map(|omitted| &omitted.0);
         let changed = before.iter().chain(&after).filter(|(path, entry)| {
             entry.kind != Kind::Folder
                 && before.get(*path) != after.get(*path)

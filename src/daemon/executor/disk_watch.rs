@@ -60,7 +60,7 @@ struct Shortage {
     /// The bytes that each task had written anywhere when it was first measured.
     written_before: BTreeMap<TaskId, u64>,
     /// The second by which a user's stopped task is gone. What it has left is not held against the
-    /// user's other tasks.
+    /// user's other tasks, neither in this shortage nor in a later one.
     stopped_at: HashMap<String, i64>,
 }
 
@@ -172,7 +172,7 @@ impl DiskGuard {
         let (mut free, margin, counts_inodes) = self.room()?;
         self.has_room.store(free >= 2 * margin, Ordering::Relaxed);
         if free >= 2 * margin {
-            *self.shortage.lock() = Shortage::default();
+            self.shortage.lock().written_before.clear();
         }
         if self.watch.lock().should_measure(free, margin) {
             let writers = self.measure(counts_inodes);

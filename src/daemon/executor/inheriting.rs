@@ -305,7 +305,7 @@ impl<'a> Inheriting<'a> {
             let told = format!("{} of {}: {why}", printable_bytes(path), name_of(stage));
             // In a shared folder, the writer may be a job that runs for weeks.
             if Omission::parse(why) == Omission::BeingWritten
-                && stage.shared.as_ref().is_none_or(|it| !it.is_folder)
+                && stage.shared.as_ref().is_none_or(|shared| !shared.is_folder)
             {
                 return Err(FetchError::Unreadable(told));
             }

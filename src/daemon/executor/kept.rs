@@ -96,7 +96,7 @@ impl Launcher {
             self.table.all().into_iter().map(Found::of).filter(|it| is_meant(it.task, &it.kept));
         let archived = self.files.kept(&is_meant).into_iter();
         let archived = archived.map(|(task, kept)| Found { task, kept, local: None });
-        let all: BTreeMap<_, _> = archived.chain(local).map(|it| (it.task, it)).collect_map();
+        let all: BTreeMap<_, _> = archived.chain(local).map(|kept| (kept.task, kept)).collect_map();
         all.into_values().collect()
     }
 

@@ -246,7 +246,7 @@ pub(crate) fn sweep(
     let latest = latest(&root);
     let found = files.user_folders().filter_map(|folder| Found::new(folder, &latest, now));
     let (mut unused, kept): (Vec<_>, Vec<_>) = found.partition(|it| it.unused_for.is_some());
-    unused.order_by_key(|it| Reverse((it.is_replaced, it.unused_for)));
+    unused.order_by_key(|cache| Reverse((cache.is_replaced, cache.unused_for)));
     let mut has_removed_data = false;
     for Found { folder, is_replaced, unused_for } in unused {
         let cause = if is_replaced {

@@ -125,6 +125,37 @@ async fn a_flood_in_a_shared_path_costs_no_checkpoint_of_another_job() {
 
 #[deadline::test]
 #[ignore = "slow"]
+async fn an_earlier_flood_in_a_shared_path_is_not_blamed_on_an_idle_job() {
+    if !root_or_skip("a job that fills a disk") {
+        return;
+    }
+    let (mesh, _disk) = with_small_server(GPU).await;
+    let ballast = mesh.root().join("alpha/ballast");
+    std::fs::write(&ballast, vec![0; 36 << 20]).unwrap();
+
+    let bob = &mesh.nodes[1];
+    let gate = Gate::new(&mesh);
+    let idle =
+        submit(bob, &project(&mesh, "greedy"), "--out-shared runs", &gate.then("true")).await;
+    reaches(bob, &idle, JobStatus::Running).await;
+    misbehave(&mesh, "--out-shared runs", &filling(">> runs/dump"), "it was filling the disk")
+        .await;
+
+    // The shortage ends and returns. After each failure of a job, the node looks at its disk.
+    let ada = &mesh.nodes[0];
+    for bytes in [0, 37 << 20] {
+        std::fs::write(&ballast, vec![0; bytes]).unwrap();
+        let failing = submit(ada, &project(&mesh, "project"), "-G0 --node alpha", "false").await;
+        reaches(ada, &failing, JobStatus::Failed).await;
+    }
+
+    gate.open();
+    bob.output(&["wait", &idle]).await.unwrap();
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
 async fn a_database_with_a_log_can_leave_a_full_disk() {
     if !root_or_skip("a database on a full disk") {
         return;

@@ -59,7 +59,9 @@ pub(in crate::daemon::http) async fn explain(
     let living = mesh.nodes.values().filter(|node| node.state.is_alive() && node.may_run_tasks);
     let fleet: Vec<_> = living.map(|node| node.report()).collect();
     let mut all = job.choices(&fleet, &Bookings::new(&rules, clock::wall()));
-    all.order_by_key(|it| prediction.places.iter().all(|(node, _)| *node != it.report.node));
+    all.order_by_key(|choice| {
+        prediction.places.iter().all(|(node, _)| *node != choice.report.node)
+    });
     if let Some(pipeline) = &mut draft.command_line.details.pipeline {
         pipeline.nodes = for_shared_path(&all, &job, &mesh, is_element && replicas != Some(1));
     }
