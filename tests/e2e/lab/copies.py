@@ -6,8 +6,10 @@ difference between two readings is the work of gpuvine, and needs a change on th
 
 import re
 from collections import defaultdict
+from functools import partial
 
 from editing import overlap
+from excuses import allow
 
 INITIAL = {
     path: f"the first {path}\n"
@@ -50,12 +52,13 @@ class Copy:
             self.files[path] = value
             self.seen.add(value)
 
-    def arrivals(self, found):
+    def arrivals(self, found, may_be_half_saved):
         """Yields each changed path with its new value, and this side's own text that is gone."""
         for path in sorted({*self.files, *found}):
             value = found.get(path)
-            # A file that is written in place is empty for a moment, and may be sent like that.
-            if value not in (self.files.get(path), ""):
+            if value == "" and may_be_half_saved(path):
+                continue
+            if value != self.files.get(path):
                 self.put(path, value)
                 yield path, value, self.own.pop(path, None)
 
@@ -76,8 +79,10 @@ class Copy:
 
 
 class Copies:
-    def __init__(self, out, fault, counts):
-        self.out, self.fault, self.counts = out, fault, counts
+    def __init__(self, out, fault, lab):
+        self.out = out
+        self.fault = fault
+        self.lab = lab
         self.laptop, self.job = Copy(), Copy()
         # The edits that nobody has asked to send yet.
         self.unsent = []
@@ -108,7 +113,7 @@ class Copies:
                 self.due[changed] = new
             else:
                 self.due.pop(changed, None)
-                self.counts["edits in conflict"] += 1
+                allow(self.lab, "edit in conflict")
 
     def work(self, path, value):
         for changed, new in self.job.write(path, value).items():
@@ -135,20 +140,23 @@ class Copies:
         folders = {path.rpartition("/")[0] for path in self.job.history if self.is_result(path)}
         return any(map(self.laptop.own.get, folders))
 
+    def is_saving(self, sender, path):
+        return allow(self.lab, "half-saved file", any(sender.under_way[SUFFIX.sub("", path)]))
+
     def see_job(self, found):
-        for path, value, replaced in self.job.arrivals(found):
+        for path, value, replaced in self.job.arrivals(found, partial(self.is_saving, self.laptop)):
             details = f"{path} in the job has become {value!r}"
             if replaced and replaced not in self.laptop.seen:
                 self.fault("a job loses a file that it has written", f"{details}: {replaced!r}")
             elif self.laptop.deliver(path, value):
-                self.counts["edits arrived"] += 1
+                self.lab.counts["edits arrived"] += 1
             elif self.job.has_written(value):
                 self.fault("a result returns to its job", details)
             else:
                 self.fault("a job does not keep its files", details)
 
     def see_laptop(self, found):
-        for path, value, replaced in self.laptop.arrivals(found):
+        for path, value, replaced in self.laptop.arrivals(found, partial(self.is_saving, self.job)):
             details, source = f"{path} on the laptop has become {value!r}", SUFFIX.sub("", path)
             # A result may be downloaded again, and a renamed result may be removed.
             is_current = self.is_result(source) and (source, value) in self.job.own.items()
@@ -156,7 +164,7 @@ class Copies:
             if replaced and replaced not in self.job.seen:
                 self.fault("a user loses an edit", f"{details}: {replaced!r}")
             elif is_removed_copy or self.job.deliver(source, value) or is_current:
-                self.counts["results of sessions arrived"] += 1
+                self.lab.counts["results of sessions arrived"] += 1
             elif self.laptop.has_written(value):
                 self.fault("an edit returns to the laptop", details)
             else:

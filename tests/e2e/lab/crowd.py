@@ -24,6 +24,9 @@ class Tenant:
     # The GPUs that it had when the mesh was last at rest, and how often it had given way.
     held: set = field(default_factory=set)
     interruptions: int = 0
+    # Whether a step has cancelled it, and whether its end has been judged.
+    is_vacated: bool = False
+    has_ended: bool = False
 
     @property
     def gpus(self) -> int:

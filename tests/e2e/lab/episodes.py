@@ -3,7 +3,7 @@
 import plan
 from chain import SHAPES, elements_of
 from options import JOBS
-from plan import HURRY, SERVERS, Drawing, Step
+from plan import HURRY, SERVERS, USERS, Drawing, Step
 
 # A session uses few of these groups of paths, so that the user and the job meet often.
 PATHS = [
@@ -82,10 +82,34 @@ def with_syncs(drawing, steps):
             gated.append(step)
 
 
+def add_hazards(seed, steps):
+    """Some plans get a guest or a network cut, and some sessions a neighbour who fills the disk."""
+    drawing = Drawing(f"hazards of {seed}")
+    position = drawing.random.randrange(1, len(steps))
+    machine = steps[position].machine
+    if drawing.chance(0.2):
+        steps.insert(position, Step(machine, "cut", drawing.choice(["3", "14"])))
+    if drawing.chance(0.2):
+        steps.insert(0, Step(machine, "guest"))
+
+    session = next((step for step in steps if step.command == "session"), None)
+    if session and drawing.chance(0.25):
+        (neighbour,) = set(USERS) - {session.user}
+        position = drawing.random.randint(steps.index(session) + 1, len(steps))
+        steps.insert(position, Step(f"{neighbour}1", "submit", "greedy", ("flood:tmp",)))
+    return steps
+
+
 def draw(seed, commands):
     """The plan of a seed."""
-    if seed >= plan.FIRST_CROWDED or seed % 4 < 2:
+    if seed >= plan.FIRST_CROWDED:
         return plan.draw(seed, commands)
+    if seed % 4 < 2:
+        return add_hazards(seed, plan.draw(seed, commands))
+    return add_hazards(seed, with_episodes(seed, commands))
+
+
+def with_episodes(seed, commands):
     ordinary = plan.draw(seed, commands, without=EXCUSES)[:ORDINARY_STEPS]
     drawing = Drawing(f"episodes of {seed}")
     drawing.machine = drawing.choice(ordinary).machine

@@ -1,9 +1,10 @@
 """What the generator knows of a job or of a version of a service, from what its user has typed."""
 
+from collections import Counter
 from dataclasses import dataclass, field
 
-from files import DATABASES, PLACES
-from plan import Step
+from files import DATABASES, PLACES, place_of, units_of
+from plan import SERVERS, Step
 
 
 @dataclass(eq=False)
@@ -29,13 +30,14 @@ class Job:
     # It must still see the results of its ancestors in a place that was only left out.
     warned_of: set = field(default_factory=set)
     left_out: set = field(default_factory=set)
-    # What its user or the lab has done to it.
-    may_fail: bool = False
-    may_restart: bool = False
+    # How often each command of the plan has concerned it, such as `cancel` or `close`.
+    disturbances: Counter = field(default_factory=Counter)
     is_given_up: bool = False
     # How gpuvine says that it has ended.
     state: str = ""
     reason: str = ""
+    # The position in the witnesses' log at which the generator has seen that end.
+    ended_at: int | None = None
 
     def __repr__(self):
         return self.name
@@ -86,6 +88,36 @@ class Job:
             return self.named
         databases = set(self.step.values("--out")) & set(DATABASES)
         return databases | set(self.step.values("--out-shared"))
+
+    @property
+    def may_share(self):
+        """Also the databases that `--out .` includes."""
+        return self.shared | self.named & set(DATABASES)
+
+    @property
+    def data(self):
+        return set(self.step.values("--data"))
+
+    @property
+    def written_places(self):
+        if self.lineage:
+            return self.named
+        return {place_of(unit) for action in self.actions for unit in units_of(action)}
+
+    @property
+    def servers(self):
+        """The servers that its options allow."""
+        return set(self.step.values("--node") or SERVERS) - set(self.step.values("--exclude"))
+
+    @property
+    def may_restart(self):
+        options = ("--retries", "--preemptible", "--restart-on")
+        return bool(self.disturbances["requeue"]) or any(map(self.step.values, options))
+
+    def disturb(self, command):
+        """Notes a step that can end or restart the job, unless the job has ended before."""
+        if not self.state:
+            self.disturbances[command] += 1
 
     def shares_with(self, other, place):
         is_common = place in self.shared & other.shared and self.machine == other.machine

@@ -41,15 +41,20 @@ class Lab:
         self.jobs, self.sessions, self.chains = {}, {}, {}
         # The versions of each user's service, until it is stopped.
         self.services = {user: [] for user in USERS}
-        self.ignored = {user: set() for user in USERS}
+        # The steps with ignore rules and links.
+        self.ignoring = []
         # The places that the last message about an upload has left out, on each machine.
         self.left_out = {}
         self.connections = {}
-        self.is_disk_short = False
+        # The commands that have failed: their job, their message, and when they ran.
+        self.failures = []
+        # The words before each typed command, if a broken program is tried.
+        self.wrapper = []
         self.step_number = 0
         self.transcript = []
         self.typed = set()
         self.counts = Counter()
+        self.excused = Counter()
         self.faults = []
 
     def jobs_of(self, user):
@@ -57,6 +62,13 @@ class Lab:
 
     def fault(self, kind, details):
         self.faults.append((kind, details))
+
+    def left_out_by_rules(self, job):
+        """`--out` sends a place that git ignores or that is a link. `--out .` follows no link."""
+        typed = {*job.step.values("--out"), *job.step.values("--out-shared")}
+        sent = {"gitignore": job.named, "link": typed, "gpuvineignore": set()}
+        rules = [step for step in self.ignoring if step.user == job.user]
+        return {rule.target for rule in rules if rule.target not in sent[rule.command]} - job.data
 
     def give_up(self, jobs, now):
         """The user has agreed to lose the files of these jobs, and so the jobs that need them."""
@@ -80,7 +92,9 @@ class Lab:
             command = [self.root / "bin/sbatch", *words[1:]]
         else:
             command, words = self.machines.command(machine, *words), ("gpuvine", *words)
-        process = self.machines.start([*self.machines.inside(machine, project), *command])
+        process = self.machines.start(
+            [*self.machines.inside(machine, project), *self.wrapper, *command]
+        )
         self.transcript.append((f"{machine}$ {' '.join(map(str, words))}", process))
         self.counts["commands"] += 1
         return process
@@ -94,6 +108,18 @@ class Lab:
 
     def type(self, machine, *words):
         return self.finish(self.start(machine, *words))
+
+    def type_about(self, job, machine, *words):
+        """Types a command that needs an excuse if it fails. Returns whether it has succeeded."""
+        began = self.witnesses.now()
+        return self.finish_about(job, words[0], self.start(machine, *words), began)
+
+    def finish_about(self, job, command, process, began):
+        code = self.finish(process)
+        if code:
+            message = f"{command}: exit code {code}: {process.stderr}{process.stdout[-500:]}"
+            self.failures.append((job, message, (began, self.witnesses.now())))
+        return code == 0
 
     def view(self, job, query=""):
         return self.machines.get(job.machine, f"jobs/{job.id}{query}")
@@ -122,6 +148,7 @@ class Lab:
                 view = self.view(job, "?wait=true" if is_ending and not job.may_restart else "")
                 if view.get("state") in ENDED:
                     job.state, job.reason = view["state"], view.get("reason") or ""
+                    job.ended_at = self.witnesses.now()
                 elif is_running(view) and not job.lineage:
                     last_active = time.monotonic()
                 if is_ending and not job.state:

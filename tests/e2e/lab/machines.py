@@ -6,6 +6,7 @@ import json
 import os
 import signal
 import socket
+import subprocess
 import time
 
 import psutil
@@ -15,6 +16,7 @@ from plan import SERVERS, user_of
 
 DISK = 20 << 20
 FIRST_PORT = 2000
+FIRST_GROUP = 61000
 # The GPUs of each server.
 GPUS, CROWDED_GPUS = 8, 2
 # Seconds for anything that must happen.
@@ -41,6 +43,7 @@ class Machines(AgingMesh):
         (root / "bin/sbatch").symlink_to(self.program)
         self.namespaces = {}
         self.closed = set()
+        self.guests = set()
         self.options = {}
         # A laptop that was off finds a restarted server at its old address. The mesh has a network
         # namespace of its own, so these ports are free.
@@ -76,7 +79,19 @@ class Machines(AgingMesh):
             self.namespaces[machine] = f"/proc/{holder.popen.pid}/ns/mnt"
         variables = [f"HOME={home}", f"GPUVINE_DIR={self.root / machine}", "GPUVINE_IN_PLACE=0"]
         enter = ["nsenter", f"--mount={self.namespaces[machine]}"]
-        return [*enter, "env", f"--chdir={home}/{project}", *variables]
+        in_group = ["setpriv", f"--regid={self.group_of(machine)}", "--clear-groups"]
+        return [*enter, *in_group, "env", f"--chdir={home}/{project}", *variables]
+
+    def group_of(self, laptop):
+        """The firewall tells the laptops apart by the groups of their processes."""
+        return FIRST_GROUP + list(self.namespaces).index(laptop)
+
+    def cut_off(self, laptop, seconds):
+        rule = f"type filter hook output priority 0; meta skgid {self.group_of(laptop)} drop;"
+        subprocess.run(["nft", f"add table inet cut {{ chain out {{ {rule} }}; }}"], check=True)
+        time.sleep(seconds)
+        subprocess.run(["nft", "delete table inet cut"], check=True)
+        self.until_connected(laptop)
 
     def get(self, node, path):
         """Asks a daemon directly, which costs far less processor time than a command."""
@@ -90,6 +105,8 @@ class Machines(AgingMesh):
     def join(self, name, options, user):
         self.options[name] = options
         named = ["--user", user] if user else []
+        if name in self.guests:
+            named += ["--role", "submit"]
         if self.daemons:
             options += ("--join", self.on(SERVERS[0], "invite", *named).output().strip())
         else:

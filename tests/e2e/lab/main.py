@@ -1,6 +1,7 @@
 """Users type generated commands on real daemons. The same commands in a local directory judge."""
 
 import argparse
+import dataclasses
 import os
 import shutil
 import sys
@@ -12,9 +13,12 @@ from pathlib import Path
 
 import completeness
 import episodes
+import excuses
 import plan
 import trial
+from broken import DEFECTS
 from commands import COMMANDS
+from known_faults import KNOWN_FAULTS
 
 
 def plans_of(word):
@@ -37,15 +41,43 @@ def report(name, verdict):
 
 
 def check(name, steps, shrinks):
-    verdict = trial.play(steps)
+    verdict = trial.play(steps, keeps_failure=name not in KNOWN_FAULTS)
+    if name in KNOWN_FAULTS:
+        kind, description = KNOWN_FAULTS[name]
+        if kind in verdict.faults:
+            print(f"{name} fails as expected: {description}\n", end="", flush=True)
+            return name, dataclasses.replace(verdict, faults={}, counts={"expected failures": 1})
+        verdict.faults["a known fault is gone"] = "remove its row from known_faults.py"
     if verdict.faults and shrinks:
         verdict = trial.shrink(verdict)
     print(f"{report(name, verdict)}\n", end="", flush=True)
     return name, verdict
 
 
+def is_noticed(defect, plans):
+    """Plays the plans with a broken program, until the judge reports its defect."""
+    for name, steps in plans:
+        faults = trial.play(steps, keeps_failure=False, defect=defect).faults
+        for kind in faults.keys() & DEFECTS[defect]:
+            print(f"{defect} is noticed by {name}: {kind}: {faults[kind]}\n", end="", flush=True)
+            return True
+    print(f"{defect} is NOT NOTICED by {len(plans)} plans\n", end="", flush=True)
+    return False
+
+
+def print_excuses(verdicts):
+    print(" uses  plans  excuse")
+    for name in excuses.TABLE:
+        uses = [verdict.excused[name] for _, verdict in verdicts if name in verdict.excused]
+        if uses:
+            print(f"{sum(uses):5}  {len(uses):5}  {name}")
+    used = {name for _, verdict in verdicts for name in verdict.excused}
+    print("unused excuses:", ", ".join(name for name in excuses.TABLE if name not in used))
+
+
 def summarize(verdicts):
     counts, by_kind = Counter(), defaultdict(list)
+    print_excuses(verdicts)
     for name, verdict in verdicts:
         counts.update(verdict.counts)
         for kind in verdict.faults:
@@ -66,6 +98,12 @@ def main():
     parser.add_argument("plans", nargs="*", metavar="SEED|FIRST-LAST|FILE")
     parser.add_argument("--at-once", default=3, type=int, help="meshes [default: 3]")
     parser.add_argument("--shrink", action="store_true", help="shorten each plan that fails")
+    parser.add_argument(
+        "--broken",
+        action="append",
+        choices=[*DEFECTS, "all"],
+        help="give the program this defect, and pass if a plan notices it; can be repeated",
+    )
     arguments = parser.parse_args()
     if os.getuid() != 0:
         sys.exit("the lab mounts small disks, which needs root: use sudo")
@@ -79,6 +117,10 @@ def main():
         problems = list(completeness.problems(program))
         print(*problems, sep="\n", end="\n" * bool(problems))
         with ThreadPoolExecutor(arguments.at_once) as pool:
+            if arguments.broken:
+                defects = DEFECTS if "all" in arguments.broken else arguments.broken
+                noticed = list(pool.map(lambda defect: is_noticed(defect, plans), defects))
+                sys.exit(not all(noticed))
             verdicts = list(pool.map(lambda it: check(*it, arguments.shrink), plans))
     sys.exit(bool(summarize(verdicts) or problems))
 

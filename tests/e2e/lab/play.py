@@ -1,5 +1,7 @@
 """Plays the plan in `FOLDER/plan`, and writes the verdict to `FOLDER/verdict`.
 
+A second argument names a defect of `program/broken.py`.
+
 It is the first process of namespaces of its own, so its processes and disks end with it.
 """
 
@@ -10,12 +12,22 @@ import sys
 import traceback
 from pathlib import Path
 
+import excuses
 import psutil
 import waiting
 from commands import COMMANDS
 from lab import Lab
 from plan import SERVERS, USERS, Step
 from rules import RULES
+
+
+def ends_by_itself(lab, job):
+    """No time is spent on a job that waits with an excuse, such as a disk that its user has filled."""
+    if waiting.bring_to_end(lab, job):
+        return True
+    if excuses.find(lab, excuses.ENDING, job, f"waiting: {lab.view(job).get('reason')}"):
+        return False
+    return waiting.bring_to_end(lab, job, patience=15)
 
 
 def end_everything(lab):
@@ -30,8 +42,7 @@ def end_everything(lab):
         lab.step_number += 1
         if job.waited_at is not None:
             continue
-        # A node refuses the jobs of a user who has filled its disk.
-        if not waiting.bring_to_end(lab, job, patience=1 if lab.is_disk_short else 15):
+        if not ends_by_itself(lab, job):
             reason = lab.view(job).get("reason")
             lab.type(job.machine, "cancel", job.handle)
             lab.until_ended(job, patience=15)
@@ -48,7 +59,7 @@ def processor_seconds():
     return seconds
 
 
-def main(root):
+def main(root, defect=None):
     plan = (root / "plan").read_text()
     steps = [Step.parse(line) for line in plan.splitlines()]
     days = sum(int(step.target) for step in steps if step.command == "days")
@@ -56,6 +67,8 @@ def main(root):
     lab = Lab(root, SERVERS if SERVERS[1] in plan else SERVERS[:1], days, is_crowded)
     if SERVERS[1] in plan:
         lab.machines.program.with_name("always-direct").touch()
+    if defect:
+        lab.wrapper = ["python3", "-S", root / "program/broken.py", defect]
     try:
         for step in steps:
             lab.step_number += 1
@@ -71,10 +84,11 @@ def main(root):
             lab.fault("a command panics", repr(process))
     counts = {**lab.counts, "processor seconds": round(processor_seconds(), 1)}
     verdict = {"faults": lab.faults, "story": lab.story(), "counts": counts, "typed": [*lab.typed]}
+    verdict["excused"] = lab.excused
     (root / "verdict").write_text(json.dumps(verdict))
     for name, daemon in lab.machines.daemons.items():
         (root / f"{name}.log").write_text(daemon.stderr)
 
 
 os.umask(0o022)
-main(Path(sys.argv[1]))
+main(Path(sys.argv[1]), *sys.argv[2:])

@@ -5,6 +5,7 @@ import os
 
 import editing
 from copies import INITIAL, Copies
+from excuses import allow
 from machines import soon
 
 
@@ -12,7 +13,7 @@ class Session:
     def __init__(self, lab, step):
         self.lab, self.name, self.machine = lab, step.target, step.machine
         self.project = lab.machines.home(self.machine) / self.name
-        self.copies = Copies("".join(step.values("--out")), self.fault, lab.counts)
+        self.copies = Copies("".join(step.values("--out")), self.fault, lab)
         self.is_attached = not step.values("--detach")
         self.is_watched = bool(step.values("--sync"))
         # The command that has submitted it, and each `sync --watch`.
@@ -90,6 +91,11 @@ class Session:
         self.is_watched, self.watchers = False, []
         self.is_over |= self.is_attached
 
+    def may_fail(self):
+        if allow(self.lab, "session was ended", self.is_over):
+            return True
+        return allow(self.lab, "download is blocked", self.copies.is_download_blocked())
+
     def end(self):
         if not self.is_over:
             if self.is_watched:
@@ -98,7 +104,7 @@ class Session:
         self.order(None)
         code = self.lab.finish(self.process) if self.is_attached else self.type("wait", self.name)
         self.has_succeeded = code == 0
-        if code and not self.is_over and not self.copies.is_download_blocked():
+        if code and not self.may_fail():
             self.fault("a job does not succeed", f"exit code {code}")
         self.is_over = True
         for watcher in self.watchers:

@@ -2,12 +2,23 @@
 
 import re
 
-from files import PLACES
+import excuses
 from jobs import Job
 from machines import soon
 
-# Each of these sentences says that the job may not see the places that it names, or any place.
-WARNINGS = ("starts without", "will not see", "gets its own copy")
+ACCEPTED = re.compile(r"gpuvine: (job \w{12}\b|\w+ accepted)")
+# These lines take nothing from a job. Any other line is a warning, and needs a cause.
+NOTICES = (
+    "the job starts with the ",
+    "your jobs share .* so this one runs there",
+    "the job waits for the jobs that write ",
+    "waiting for the nodes that store the job",
+    "copying the files to another node",
+    "getting the shared files of earlier jobs",
+    "is a link; copy it with",
+    "the job gets a copy of the project",
+    r"^gpuvine: \w+/?: (sent|sending|nothing to send)",
+)
 # The line about the upload of a project. It is not printed again while nothing changes.
 RECEIPT = re.compile(r"^gpuvine: (sen(t|ding) \d|no files to send|nothing to send)", re.MULTILINE)
 
@@ -32,30 +43,52 @@ def program(lab, name, job):
     return ["python3", "-S", str(lab.root / "program" / name), str(lab.witnesses.folder), job.name]
 
 
-def places_in(text):
-    return {place for place in PLACES if re.search(rf"\b{place}\b", text)}
+def warnings_of(process):
+    """The warnings that a submission prints before its first line about the accepted job."""
+    for line in process.stderr.splitlines():
+        if ACCEPTED.match(line):
+            return
+        if not RECEIPT.match(line) and not any(re.search(notice, line) for notice in NOTICES):
+            yield line
+
+
+def check_acceptance(lab, process):
+    """Returns whether a job of a session or a chain was accepted. No plan excuses a warning."""
+    # An earlier stage may have failed already. The runs of the chain show whether that was right.
+    is_early = "had to succeed first" in process.stderr
+    if process.popen.poll() and not excuses.allow(lab, "rejected at once", is_early):
+        lab.fault(excuses.REFUSAL, process.stderr)
+        return False
+    for warning in warnings_of(process):
+        lab.fault(excuses.WARNING, warning)
+    return True
 
 
 def note_left_out(lab, job):
-    for line in job.process.stderr.splitlines():
-        job.left_out |= places_in(line.partition("left out")[2])
-    if RECEIPT.search(job.process.stderr):
-        lab.left_out[job.machine] = set(job.left_out)
-    job.left_out |= lab.left_out.get(job.machine, set())
+    for line in filter(RECEIPT.match, job.process.stderr.splitlines()):
+        places = ", left out " in line and excuses.demand(lab, excuses.WARNING, job, line)
+        lab.left_out[job.machine] = places or set()
+
+    by_rules = lab.left_out_by_rules(job)
+    is_quiet = job.step.values("--quiet") or job.step.command == "sbatch"
+    if excuses.allow(lab, "quiet submission", is_quiet and by_rules):
+        job.left_out = by_rules
+    else:
+        job.left_out = by_rules & lab.left_out.get(job.machine, set())
 
 
 def note_warnings(lab, job):
-    for line in job.process.stderr.splitlines():
-        if any(warning in line for warning in WARNINGS):
-            job.warned_of |= places_in(line) or set(PLACES)
-    if job.step.values("--quiet") or job.step.command == "sbatch":
-        job.left_out |= lab.ignored[job.user]
+    for warning in warnings_of(job.process):
+        found = excuses.demand(lab, excuses.WARNING, job, warning)
+        if isinstance(found, set):
+            job.warned_of |= found
+
     if lab.machines.is_behind():
-        # With such a clock, each file here looks like an edit after the end of an earlier job.
         for earlier in job.ancestors:
             is_here = earlier.is_received and earlier.named and earlier.machine == job.machine
-            if lab.witnesses.have_all("done", earlier) and not is_here:
-                job.warned_of |= places_in(" ".join(earlier.actions))
+            is_done = lab.witnesses.have_all("done", earlier)
+            if excuses.allow(lab, "clock is behind", is_done and not is_here):
+                job.warned_of |= earlier.written_places
     if job.is_fresh:
         job.warned_of |= job.named
 
@@ -79,8 +112,11 @@ def submit(lab, job, words):
     note_left_out(lab, job)
     if not (new := find_new()):
         lab.counts["refused"] += 1
+        excuses.demand(lab, excuses.REFUSAL, job, job.process.stderr)
         return False
     job.id, job.number = new[0]["id"], new[0]["number"]
     note_warnings(lab, job)
+    if not job.is_attached and not job.lineage:
+        lab.finish_about(job, "submit", job.process, lab.witnesses.now())
     lab.jobs[job.name] = job
     return True

@@ -23,14 +23,18 @@ class Verdict:
     counts: dict = dataclasses.field(default_factory=dict)
     # The commands of gpuvine that were typed. `--sync` counts as `sync`.
     typed: list = dataclasses.field(default_factory=list)
+    # How often each row of `excuses.py` was used.
+    excused: dict = dataclasses.field(default_factory=dict)
 
 
-def play(steps, keeps_failure=True):
+def play(steps, keeps_failure=True, defect=None):
     # Tasks have a /tmp of their own.
     folder = Path(tempfile.mkdtemp(prefix="lab-", dir="/var/tmp"))
     folder.chmod(0o755)
     (folder / "plan").write_text("".join(f"{step}\n" for step in steps))
     player = [sys.executable, Path(__file__).with_name("play.py"), folder]
+    if defect:
+        player.append(defect)
     # The shell stays as the first process, which has to reap orphans.
     script = 'ip link set lo up && "$@"; exit'
     limited = ["timeout", "--signal=KILL", str(SECONDS_MAX), *ISOLATED]
@@ -39,8 +43,8 @@ def play(steps, keeps_failure=True):
     )
     if (folder / "verdict").exists():
         found = json.loads((folder / "verdict").read_text())
-        faults = dict(reversed(found["faults"]))
-        verdict = Verdict(steps, folder, faults, found["story"], found["counts"], found["typed"])
+        faults = dict(reversed(found.pop("faults")))
+        verdict = Verdict(steps, folder, faults, **found)
     else:
         details = f"exit code {ended.returncode}: {ended.stderr}"
         verdict = Verdict(steps, folder, {"the plan cannot be played": details})

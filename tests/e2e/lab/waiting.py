@@ -4,7 +4,7 @@ from machines import soon
 
 
 def release(lab, job, machine):
-    if lab.type(machine, "release", job.handle) == 0:
+    if lab.type_about(job, machine, "release", job.handle):
         job.is_held = False
 
 
@@ -36,12 +36,12 @@ def bring_to_end(lab, job, **patience):
 def receive(lab, job, command="wait"):
     """Waits for the results of a job that has ended, on the machine that has submitted it."""
     if job.is_attached and job.waited_at is None:
-        is_whole = lab.finish(job.process) == 0
+        is_whole = lab.finish_about(job, "run", job.process, lab.witnesses.now())
     elif job.lineage:
         lab.type(job.machine, "wait", job.handle)
         is_whole = "arrived" in (soon(lambda: lab.view(job).get("results"), 1, 0.2) or {})
     else:
-        is_whole = lab.type(job.machine, command, job.handle) == 0 and not job.is_attached
+        is_whole = lab.type_about(job, job.machine, command, job.handle) and not job.is_attached
     if job.waited_at is None:
         job.waited_at = lab.step_number
     if is_whole:

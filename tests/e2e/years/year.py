@@ -4,10 +4,12 @@ import argparse
 import dataclasses
 import hashlib
 import random
+import re
 import shutil
 import sys
 import tempfile
 import time
+from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
@@ -26,6 +28,18 @@ KINDS = {
     "memory": ["--mem", "400M"],
     "after": [],
 }
+# A job that has not succeeded needs a row: the words of its ending, and their cause in the year.
+EXCUSES = {
+    "server went down": (
+        "lost|shut down|shutdown",
+        lambda job: job.interrupted and job.kind != "restart",
+    ),
+    "records destroyed": ("lost|expelled", lambda job: job.forgotten),
+    "earlier job has failed": (
+        "had to (succeed|end) first",
+        lambda job: job.after and job.after.may_fail,
+    ),
+}
 
 
 class Broken(Exception):
@@ -42,6 +56,8 @@ class Job:
     # Whether a server went down under it, and whether all its records were destroyed.
     interrupted: bool = False
     forgotten: bool = False
+    # How often any server went down before it was done. Its home may have been that server.
+    outages: int = 0
     # Whether its user has to pull its results, because its laptop or its home is gone.
     orphaned: bool = False
 
@@ -69,6 +85,7 @@ class Year:
         self.random = random.Random(seed)
         self.lab, self.story = lab, story
         self.jobs, self.away, self.destroyed = [], set(), set()
+        self.excused = Counter()
         self.witnesses = lab.root / "witnesses"
         self.witnesses.mkdir()
         self.witnesses.chmod(0o777)
@@ -163,6 +180,7 @@ class Year:
         server = self.random.choice(sorted(self.lab.servers))
         self.story.append(server)
         for job in self.unfinished():
+            job.outages += 1
             job.interrupted |= any(self.lab.servers[server] in running(it) for it in job.parts)
         return server
 
@@ -264,6 +282,18 @@ class Year:
                 return log.name
         return None
 
+    def check_ending(self, job, view):
+        """Records expire. Without one, the witnesses have shown whether the job did its work."""
+        if not view or view["state"] == "succeeded":
+            return
+
+        ending = f"{view['state']}: {view['reason']}"
+        for name, (words, has_cause) in EXCUSES.items():
+            if re.search(words, ending) and has_cause(job):
+                self.excused[name] += 1
+                return
+        raise Broken(f"{job.name} has ended without a cause: {ending}")
+
     def check(self):
         self.work()
         for user in USERS:
@@ -281,8 +311,9 @@ class Year:
                 if views.get(job.id, {}).get("state") == "succeeded" and job in self.unfinished():
                     raise Broken(f"{job.name} has succeeded without its work")
                 starts = max(len(self.witness(part, "starts")) for part in job.parts)
-                if starts > 1 and job.kind != "restart":
-                    raise Broken(f"{job.name} has run twice")
+                if starts > 1 + (job.outages if job.kind == "restart" else 0):
+                    raise Broken(f"{job.name} has run {starts} times")
+                self.check_ending(job, views.get(job.id))
                 expect("a result does not arrive", lambda job=job: self.missing(job))
 
 
@@ -306,6 +337,7 @@ def live(seed, events):
     finally:
         lab.stop()
     print(f"seed {seed} holds ({time.monotonic() - began:.0f} s): {' '.join(story)}", flush=True)
+    print(f"  excuses: {dict(year.excused)}", flush=True)
     remove_folder(root)
     return True
 

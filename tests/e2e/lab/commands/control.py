@@ -33,12 +33,12 @@ def wait(lab, step, job):
     if step.machine == job.machine:
         waiting.receive(lab, job, step.command)
     else:
-        lab.type(step.machine, step.command, job.handle)
+        lab.type_about(job, step.machine, step.command, job.handle)
 
 
 @job_command("hold", draw_unwaited, share=0.3)
 def hold(lab, step, job):
-    job.is_held |= lab.type(step.machine, "hold", job.handle) == 0
+    job.is_held |= lab.type_about(job, step.machine, "hold", job.handle)
 
 
 @job_command("release", one_of(*JOBS, "serve"), share=0.4)
@@ -49,23 +49,25 @@ def release(lab, step, job):
 
 @job_command("cancel", draw_unwaited, share=0.3)
 def cancel(lab, step, job):
-    job.may_fail = True
-    lab.type(step.machine, "cancel", job.handle)
+    job.disturb("cancel")
+    lab.type_about(job, step.machine, "cancel", job.handle)
 
 
 @job_command("requeue", draw_gated, weight=2, share=0.3)
 def requeue(lab, step, job):
-    job.may_restart = True
-    lab.type(step.machine, "requeue", job.handle + ".1" * (len(job.indexes) > 1))
+    job.disturb("requeue")
+    lab.type_about(job, step.machine, "requeue", job.handle + ".1" * (len(job.indexes) > 1))
 
 
 @job_command("update", one_of(*JOBS), share=0.1)
 def update(lab, step, job):
-    lab.type(step.machine, "update", job.handle, "--priority=5")
+    lab.type_about(job, step.machine, "update", job.handle, "--priority=5")
 
 
 @command("drain", lambda it: [it.choice(SERVERS)], share=0.3, types=("drain", "undrain"))
 def drain(lab, step):
     """Preemptible jobs give way, and replicas move."""
-    lab.type(SERVERS[0], "drain", step.target)
-    lab.type(SERVERS[0], "undrain", step.target)
+    for job in lab.jobs.values():
+        job.disturb("drain")
+    assert lab.type(SERVERS[0], "drain", step.target) == 0
+    assert lab.type(SERVERS[0], "undrain", step.target) == 0

@@ -2,6 +2,7 @@
 
 import json
 
+import excuses
 from crowd import HOURS, Tenant
 from machines import CROWDED_GPUS, soon
 from plan import SERVERS, USERS
@@ -78,17 +79,21 @@ def occupy(lab, step):
     predicted = {
         (it["name"], gpu) for it in explained.get("nodes", []) if it["chosen"] for gpu in it["gpus"]
     }
-    lab.type(step.machine, *verb, *words)
+    submission = lab.start(step.machine, *verb, *words)
+    lab.finish(submission)
     hours = HOURS.get("".join(step.values("--time"))) or lab.crowd.max_hours.get(step.user)
     tenant = Tenant(step, lab.machines.get(step.machine, f"jobs/{step.target}").get("id"), hours)
     interruptions = lab.counts["interruptions"]
     if tenant.id:
         lab.crowd.tenants[step.target] = tenant
         come_to_rest(lab)
+    else:
+        excuses.demand(lab, excuses.REFUSAL, tenant, submission.stderr)
     # Only a node knows its directories. GPUs may be kept for a job until the node has refused it.
     may_be_freed = awaits_refusal and "kept for jobs ahead" in str(explained)
     # The least run time of a job may end at any moment.
-    if files and (predicted or interruptions == lab.counts["interruptions"] and not may_be_freed):
+    has_changed = interruptions < lab.counts["interruptions"] or may_be_freed
+    if files and not excuses.allow(lab, "unpredictable start", has_changed and not predicted):
         lab.counts["predictions"] += 1
         is_right = predicted <= tenant.held or interruptions < lab.counts["interruptions"]
         # The new job may have given way already.
@@ -103,6 +108,7 @@ def occupy(lab, step):
 def vacate(lab, step):
     tenant = lab.crowd.tenants.get(step.target)
     if tenant and tenant.step.machine not in lab.crowd.expelled:
+        tenant.is_vacated = True
         lab.type(tenant.step.machine, "cancel", tenant.id)
         soon(
             lambda: all(it.get("job") != tenant.id for it in lab.machines.get(ADMIN, "gpus")),

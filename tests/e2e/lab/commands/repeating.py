@@ -3,6 +3,7 @@
 from chain import Chain
 from machines import soon
 from plan import HURRY, user_of
+from submission import check_acceptance
 
 from commands import command
 
@@ -19,7 +20,11 @@ def begin(lab, step):
         words = ["-J", chain.job_name(stage), "--gpus=0", "--env=RATE=1", *out, *step.options]
         words += [f"--after={chain.job_name(parent)}" for parent in parents]
         words += ["--array=0-2"] * stage.isupper()
-        lab.finish(chain.start("submit", *words, "--", *chain.line(stage, lab.witnesses)))
+        process = chain.start("submit", *words, "--", *chain.line(stage, lab.witnesses))
+        lab.finish(process)
+        if not check_acceptance(lab, process):
+            del lab.chains[chain.name]
+            return
 
 
 @command("rerun", None)
@@ -46,7 +51,8 @@ def cancel_all(lab, step):
             session.look_at_job()
         session.is_over = True
     for job in lab.jobs_of(step.user):
-        job.may_fail = True
+        if not job.lineage:
+            job.disturb("cancel")
     lab.type(step.machine, "cancel", "--all", "--yes")
 
     def survivors():

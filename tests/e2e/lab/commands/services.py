@@ -3,6 +3,7 @@
 import http.client
 import json
 
+import excuses
 import options
 import waiting
 from files import DATABASES, units_of
@@ -48,6 +49,8 @@ def serve(lab, step):
         return
     if job.is_fresh:
         lab.references[job.user].give_up(versions, lab.witnesses.now())
+    for earlier in versions:
+        earlier.disturb("serve")
     versions.append(job)
     lab.settle(job, step)
     if lab.witnesses.have_all("waits", job):
@@ -91,6 +94,25 @@ def store_row(lab, step, port):
         if job.warned_of or job.left_out & job.named:
             reference.diverge(units_of(action), lab.witnesses.now(), job)
         lab.counts["rows stored"] += 1
+    return answer
+
+
+def call_until_answered(lab, step):
+    """A replica may need longer than `--max-wait` to start, so the user calls again."""
+    versions = lab.services[step.user]
+    answer = ""
+
+    def is_answered_or_excused():
+        nonlocal answer
+        port = port_of(lab, step.machine)
+        answer = store_row(lab, step, port) if port else lab.connections[step.machine].stderr
+        is_answered = any(answer == version.name for version in versions)
+        return is_answered or any(
+            excuses.find(lab, excuses.CALL, version, answer) for version in versions
+        )
+
+    if not soon(is_answered_or_excused, PATIENCE / 3, pause=1):
+        lab.fault(excuses.CALL, answer)
 
 
 def let_sleep(lab, step):
@@ -110,8 +132,7 @@ def call(lab, step):
     """With the word `sleep`, nobody calls the service afterwards until it sleeps."""
     if all(map(lab.is_blocked, lab.services[step.user])):
         return
-    if port := port_of(lab, step.machine):
-        store_row(lab, step, port)
+    call_until_answered(lab, step)
     if "sleep" in step.words:
         let_sleep(lab, step)
 
@@ -125,5 +146,6 @@ def stop(lab, step):
     lab.services[step.user] = []
     for job in versions:
         job.is_held = False
+        job.disturb("stop")
         if job.machine == step.machine and lab.until_ended(job, patience=10):
             waiting.receive(lab, job)

@@ -1,6 +1,7 @@
 """`pull`, `cp` and `clean`."""
 
 import files
+from excuses import allow
 from options import JOBS
 
 from commands import command, job_command, one_of
@@ -14,11 +15,28 @@ def draw_destination(drawing):
 def pull(lab, step, job):
     project, reference = lab.machines.project(step.machine), lab.references[step.user]
     before, now = files.all_items(project, files.FOLDERS), lab.witnesses.now()
-    lab.type(step.machine, "pull", job.handle, *step.options)
+    lab.type_about(job, step.machine, "pull", job.handle, *step.options)
     after, local = files.all_items(project, files.FOLDERS), files.all_items(reference.folder)
-    # A user who pulls an old job may get files that a later one has deleted.
-    older = [it for it, value in after.items() if value not in (before.get(it), local.get(it))]
-    reference.diverge(map(files.unit_of, older), now)
+
+    for item, value in after.items():
+        if value in (before.get(item), local.get(item)):
+            continue
+        history = values_of(reference, item)
+        if before.get(item) in history and value in history[: history.index(before[item])]:
+            lab.fault("pull replaces a file by an older one", f"{item} has become {value}")
+        elif allow(lab, "pulled old file", value in history):
+            reference.diverge([files.unit_of(item)], now)
+
+
+def values_of(reference, item):
+    """The contents that an item has had in the local directory, the oldest first."""
+    versions = reference.versions[files.unit_of(item)]
+    values = [
+        reference.initial.get(item),
+        *(version.value for version in versions if version.item == item),
+    ]
+    # A content that has returned counts as late.
+    return list(dict.fromkeys(filter(None, reversed(values))))[::-1]
 
 
 @job_command("cp", one_of(*JOBS, "serve", words=lambda it: [it.choice(it.places)]), share=0.3)
@@ -26,7 +44,7 @@ def copy(lab, step, job):
     copies = f"copies{lab.step_number}"
     (lab.machines.home(step.machine) / copies).mkdir()
     for place in step.actions:
-        lab.type(step.machine, "cp", f"{job.handle}:{place}", f"../{copies}")
+        lab.type_about(job, step.machine, "cp", f"{job.handle}:{place}", f"../{copies}")
 
 
 def draw_clean(drawing):
@@ -44,6 +62,8 @@ def clean(lab, step):
     if step.target != "-" and not job:
         return
     lab.type(step.machine, "clean", *([job.handle] if job else []), *step.options)
+    for cleaned in [job] if job else lab.jobs_of(step.user):
+        cleaned.disturbances["clean"] += 1
     if step.values("--yes") and (job or step.values("--all")):
         own = lab.jobs_of(step.user)
         shared = {place for it in own for place in it.shared} | set(files.DATABASES)

@@ -45,7 +45,4 @@ def play(lab, step):
     now = lab.witnesses.now()
     if submit(lab, job, [step.command, "-J", job.name, *words]):
         reference.run(job, now)
-        lab.is_disk_short |= any(action.startswith("flood") for action in job.actions)
-        job.may_fail = "fail" in job.actions
-        job.may_restart = bool(step.values("--retries") or step.values("--preemptible"))
         lab.settle(job, step)

@@ -6,7 +6,7 @@ import time
 from machines import soon
 from plan import HURRY
 from session import Session
-from submission import program
+from submission import check_acceptance, program
 
 from commands import command, job_command
 
@@ -40,6 +40,11 @@ def begin(lab, step):
     session.process = session.start(verb, "-J", session.name, *options, "--", *line)
     if not session.is_attached:
         lab.finish(session.process)
+    soon(lambda: session.process.popen.poll() or lab.witnesses.events("started", session.name))
+    if not check_acceptance(lab, session.process):
+        del lab.sessions[session.name]
+        return
+
     session.look_at_job()
     soon(
         lambda: lab.machines.get(step.machine, f"jobs/{session.name}").get("state") == "running",
@@ -101,4 +106,4 @@ def sleep(lab, step, session):
 @job_command("sync-job", None, types=("sync",))
 def sync_job(lab, step, job):
     """The job must still find its own files and the results of the jobs before it."""
-    lab.type(job.machine, "sync", job.handle + ".1" * (len(job.indexes) > 1))
+    lab.type_about(job, job.machine, "sync", job.handle + ".1" * (len(job.indexes) > 1))

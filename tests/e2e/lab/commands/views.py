@@ -1,5 +1,6 @@
 """Commands that only look. Reading a job's output may let its node remove that output."""
 
+import excuses
 from options import JOBS
 
 from commands import command, job_command, one_of
@@ -11,9 +12,10 @@ OF_THE_MESH = ("audit", "disk", "events", "gpus", "jobs", "nodes", "services", "
 @job_command("look", one_of(*JOBS, "serve", words=lambda it: [it.choice(OF_A_JOB)]), types=OF_A_JOB)
 def look(lab, step, job):
     for name in step.actions:
-        lab.type(step.machine, name, job.handle)
+        lab.type_about(job, step.machine, name, job.handle)
 
 
 @command("list", lambda it: [it.choice(OF_THE_MESH)], share=0.3, types=OF_THE_MESH)
 def list_all(lab, step):
-    lab.type(step.machine, step.target)
+    if lab.type(step.machine, step.target):
+        lab.fault(excuses.COMMAND, step.target)

@@ -38,7 +38,7 @@ def projects(lab, step):
 @command("gpuvineignore", before_first_job, weight=40, share=0.1, types=())
 def ignore(lab, step):
     lab.say(f".{step.command} of {step.user} has {step.target}/")
-    lab.ignored[step.user].add(step.target)
+    lab.ignoring.append(step)
     for project in projects(lab, step):
         with (project / f".{step.command}").open("a") as rules:
             rules.write(f"{step.target}/\n")
@@ -48,7 +48,7 @@ def ignore(lab, step):
 def link(lab, step):
     """Moves a place out of the project, as to another disk."""
     lab.say(f"{step.target} of {step.user} is a link that leads out of the project")
-    lab.ignored[step.user].add(step.target)
+    lab.ignoring.append(step)
     for project in projects(lab, step):
         place = project / step.target
         if not place.is_symlink():
@@ -57,14 +57,36 @@ def link(lab, step):
             place.symlink_to(f"../{step.target}")
 
 
+def attached_jobs(lab, machine):
+    """The jobs of a laptop whose commands may still be running."""
+    jobs = [job for job in lab.jobs.values() if job.is_attached and job.waited_at is None]
+    return [job for job in jobs if job.machine == machine]
+
+
+@command("guest", None, types=())
+def guest(lab, step):
+    """The laptop will join with a ticket that lets it only submit."""
+    lab.say(f"{step.machine} is a guest")
+    lab.machines.guests.add(step.machine)
+
+
+@command("cut", None, types=())
+def cut(lab, step):
+    """The laptop has no network for so many seconds. That excuses nothing."""
+    if lab.machines.is_on(step.machine):
+        lab.say(f"{step.machine} has no network for {step.target} s")
+        lab.counts["network cuts"] += 1
+        lab.machines.cut_off(step.machine, int(step.target))
+
+
 @command("close", no_target, weight=1, share=0.3, types=())
 def close(lab, step):
     """The laptop is opened again for the next command on it."""
     if lab.machines.is_on(step.machine):
         lab.say(f"{step.machine} is switched off")
         lab.machines.close(step.machine)
-        for job in lab.jobs.values():
-            job.may_fail |= job.is_attached and job.machine == step.machine
+        for job in attached_jobs(lab, step.machine):
+            job.disturbances["close"] += 1
         for session in lab.sessions.values():
             if session.machine == step.machine:
                 session.lose_commands()
@@ -77,9 +99,9 @@ def restart(lab, step):
         ending = signal.SIGTERM if "TERM" in step.words else signal.SIGKILL
         lab.say(f"the daemon of {step.target} gets {ending.name}, and starts again")
         lab.counts["restarts"] += 1
-        for job in lab.jobs.values():
-            if job.is_attached and job.machine == step.target:
-                job.may_fail |= not lab.witnesses.events("started", job.name)
+        for job in attached_jobs(lab, step.target):
+            if not lab.witnesses.events("started", job.name):
+                job.disturb("restart")
         lab.machines.restart(step.target, ending)
 
 
@@ -92,7 +114,8 @@ def days(lab, step):
         lab.machines.until_connected(machine)
     for job in lab.jobs.values():
         # Nothing has kept in contact during the skipped time.
-        job.may_fail |= job.is_attached or bool(job.step.values("--restart-on"))
-        job.may_restart |= bool(job.step.values("--restart-on"))
+        if job.is_attached or job.step.values("--restart-on"):
+            job.disturb("days")
+        job.disturbances["clean"] += 1
     # A node keeps files that no --out has named only for some time.
     lab.give_up([job for job in lab.jobs.values() if not job.named], now)

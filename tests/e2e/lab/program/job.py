@@ -7,6 +7,7 @@ It reads the whole project at its start and after its gate. Besides the actions 
     fail         exits with 1
 """
 
+import errno
 import fcntl
 import itertools
 import os
@@ -31,8 +32,7 @@ def flood(where, text):
         time.sleep(0.02)
 
 
-def main(witnesses, name, *actions):
-    witness = Witness(witnesses, name)
+def perform(witness, witnesses, name, actions):
     text = f"{name}.{witness.index}"
     witness.read()
     for action in actions:
@@ -41,6 +41,7 @@ def main(witnesses, name, *actions):
             fcntl.flock(os.open(f"{witnesses}/{name}.gate", os.O_RDONLY), fcntl.LOCK_SH)
             witness.read()
         elif action.startswith("flood:"):
+            witness.note("floods")
             flood(action.removeprefix("flood:"), text)
         elif action != "fail":
             witness.perform(action.replace("%", witness.index), text)
@@ -50,6 +51,17 @@ def main(witnesses, name, *actions):
         for database in files.open_databases:
             database.close()
     os._exit("fail" in actions)
+
+
+def main(witnesses, name, *actions):
+    witness = Witness(witnesses, name)
+    try:
+        perform(witness, witnesses, name, actions)
+    except Exception as error:
+        # SQLite has an error of its own.
+        if getattr(error, "errno", None) == errno.ENOSPC or "disk is full" in str(error):
+            witness.note("found no space")
+        raise
 
 
 main(*sys.argv[1:])

@@ -1,26 +1,46 @@
-"""A job runs once and succeeds, unless something was done to it or to a job that it waits for."""
+"""A job runs once, and ends as its program does. A service runs until it is stopped or replaced."""
+
+from collections import Counter
+
+import excuses
+from machines import GPUS
 
 
-def may_be_rejected(lab, job):
-    """Whether something that the job needs has failed, is gone or differs from the local files."""
-    cleaned = {place for it in lab.jobs_of(job.user) if it.is_given_up for place in it.shared}
-    if any(f"has removed the shared {place}" in str(job.reason) for place in cleaned & job.named):
-        return True
-    diverged_by = {cause for _, cause in lab.references[job.user].diverged.values()}
-    is_spoiled = (it.is_given_up or it in diverged_by for it in [job, *job.awaited])
-    return any(is_spoiled) or any(it.state != "succeeded" for it in job.awaited)
+def gpus_of(job):
+    return int("".join(job.step.values("--gpus")) or 1) * len(job.indexes)
+
+
+def restarts_allowed(lab, job):
+    """How often the plan lets each element of a job start again."""
+    allowed = job.disturbances["requeue"]
+    has_failed = "fail" in job.actions or lab.witnesses.events("floods", job.name)
+    if job.step.values("--retries") and has_failed:
+        allowed += 1
+    if job.step.values("--restart-on"):
+        allowed += job.disturbances["days"]
+    if job.step.values("--preemptible"):
+        allowed += job.disturbances["drain"]
+        if sum(map(gpus_of, lab.jobs.values())) > GPUS:
+            allowed += 1
+    return allowed
+
+
+def check_runs(lab, job):
+    starts = Counter(event["index"] for event in lab.witnesses.events("started", job.name))
+    runs = max(starts.values(), default=0)
+    if runs > 1 and not excuses.allow(lab, "run again", runs <= 1 + restarts_allowed(lab, job)):
+        lab.fault("a job has run twice", f"{job} has started {runs} times")
 
 
 def check(lab):
     for job in lab.jobs.values():
-        if job.lineage:
-            continue
-        lab.counts[f"jobs {job.state}"] += 1
-        starts = len(lab.witnesses.events("started", job.name))
-        if starts > len(job.indexes) and not job.may_restart:
-            lab.fault("a job has run twice", job.name)
-        if job.state == "succeeded":
-            if not lab.witnesses.have_all("done", job):
-                lab.fault("a job has succeeded without its work", job.name)
-        elif not (job.may_fail or lab.is_disk_short or not starts and may_be_rejected(lab, job)):
-            lab.fault("a job does not succeed", f"{job} is {job.state}: {job.reason}")
+        if not job.lineage:
+            lab.counts[f"jobs {job.state}"] += 1
+            check_runs(lab, job)
+
+        if job.state != "succeeded" or job.lineage:
+            excuses.demand(lab, excuses.ENDING, job, f"{job.state}: {job.reason}")
+        elif "fail" in job.actions:
+            lab.fault("a failure counts as a success", job.name)
+        elif not lab.witnesses.have_all("done", job):
+            lab.fault("a job has succeeded without its work", job.name)

@@ -1,5 +1,6 @@
 """A job reads what it would read locally, unless its user was warned before the start."""
 
+from excuses import allow
 from files import place_of, unit_of, without_mode
 
 
@@ -36,16 +37,29 @@ def may_have_happened(lab, read, version):
     return any(it["at"] < read["at"] for it in reads)
 
 
-def is_excused(reference, job, read, item, due):
+def may_explain(job, version, found):
+    """Only a shared path or an interrupted writer can show a file in the middle of a change."""
+    if place_of(version.item) in job.may_share | version.writer.may_share:
+        return True
+    return without_mode(found) in (None, without_mode(version.value)) or bool(
+        version.writer.disturbances
+    )
+
+
+def is_excused(lab, job, read, item, due):
     place, writer = place_of(item), due and due.writer
-    if due and due.is_given_up:
+    if allow(lab, "given up", due and due.is_given_up):
         return True
-    since, cause = reference.diverged.get(unit_of(item), (read["at"] + 1, None))
+
+    diverged = lab.references[job.user].diverged
+    since, cause = diverged.get(unit_of(item), (read["at"] + 1, None))
     if writer and job.continues(writer) and (cause is None or job.continues(cause)):
-        return not job.is_fresh and place in job.warned_of
+        return allow(lab, "read after a warning", not job.is_fresh and place in job.warned_of)
     if since <= read["at"] and (cause is not job or writer is job):
-        return True
-    return place in job.warned_of or place in job.left_out and writer not in job.ancestors
+        return allow(lab, "read of a diverged unit")
+
+    is_left_out = place in job.left_out and writer not in job.ancestors
+    return allow(lab, "read after a warning", place in job.warned_of or is_left_out)
 
 
 def kind_of(job, due):
@@ -64,19 +78,21 @@ def check_read(lab, job, read):
         history = [it for it in reference.versions[unit_of(item)] if it.item == item]
         due = next((it for it in reversed(history) if is_due(lab, job, read, it)), None)
         later = history[history.index(due) + 1 :] if due else history
-        if any(may_have_happened(lab, read, it) for it in later):
-            continue
-        if is_excused(reference, job, read, item, due):
-            lab.counts["reads excused"] += 1
-            continue
-        lab.counts["reads compared"] += 1
         found, local = read["items"].get(item), due.value if due else reference.initial.get(item)
         if place_of(item) in job.step.values("--data"):
             # Data is read-only.
             is_same = without_mode(found) == without_mode(local)
         else:
             is_same = found == local
-        if not is_same:
+        lab.counts["reads compared"] += 1
+        if is_same:
+            continue
+
+        begun = [version for version in later if may_have_happened(lab, read, version)]
+        is_overtaken = any(may_explain(job, version, found) for version in begun)
+        if allow(lab, "read beside a writer", is_overtaken):
+            continue
+        if not is_excused(lab, job, read, item, due):
             source = f", from {due.writer}" if due else ""
             details = f"{job} finds {found} at {item}, but locally {local}{source}"
             lab.fault(kind_of(job, due), details)

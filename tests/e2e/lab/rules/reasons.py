@@ -1,5 +1,6 @@
 """In a crowded plan, a job waits only for a true reason. This is judged after each step."""
 
+import excuses
 from crowd import CAP, OBSTACLES
 from machines import soon
 from plan import SERVERS
@@ -69,13 +70,21 @@ class Moment:
             and (not is_active or tenant.is_service and tenant.id not in self.services)
         ):
             yield "the admin cannot list a job or a service", f"it holds {held}"
+        if job and not is_active and not tenant.has_ended:
+            machine = tenant.step.machine
+            asked = ADMIN if machine in self.crowd.expelled else machine
+            view = self.lab.machines.get(asked, f"jobs/{tenant.id}")
+            ending = f"{job['state']}: {view.get('reason') or job.get('reason')}"
+            tenant.has_ended = bool(excuses.find(self.lab, excuses.TENANT, tenant, ending))
+            if not tenant.has_ended:
+                yield excuses.TENANT, ending
         if not is_active:
             return
         others = self.in_use(tenant.step.user) - tenant.gpus
         for node, _ in held - tenant.held:
-            # A job that has given way continues under a new cap.
-            excused = {CAP} if self.interruptions(tenant) else set()
-            if found := self.crowd.obstacles(tenant, node, others) - excused:
+            found = self.crowd.obstacles(tenant, node, others)
+            is_continued = found == {CAP} and self.interruptions(tenant)
+            if found and not excuses.allow(self.lab, "continues under a cap", is_continued):
                 yield "a job starts in spite of an obstacle", f"{node}: {found}"
         for node, _ in held if tenant.is_preemptible else ():
             server = self.crowd.servers[node]

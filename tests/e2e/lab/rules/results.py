@@ -1,19 +1,26 @@
-"""What a job that succeeded has written, and what a service has stored, reaches its user.
+"""What a job has written, and what a service has stored, reaches its user, also after a failure.
 
-The exception is what the user has given up. Results that `run` or `wait` has announced must be at
-their paths. Others may be anywhere on the user's machines, after `pull` if necessary.
+Results that `run` or `wait` has announced must be at their paths. Others may be at the same path in
+any copy on the user's machines, after `pull` if necessary, and may have the suffix of a conflict.
 """
 
 import files
+from causes import has_flooded
+from copies import SUFFIX
+from excuses import allow
 from files import unit_of, without_mode
 
 
 def owned(lab, user):
-    """The contents of all files on a user's machines."""
+    """The path within its project or copy, and the content, of each file on a user's machines."""
     found = set()
     for machine in (f"{user}1", f"{user}2"):
-        found.update(files.items(lab.root / "disks", machine).values())
-    return set(map(without_mode, found))
+        for path, value in files.items(lab.root / "disks", machine).items():
+            in_home = SUFFIX.sub("", path).partition("/")[2]
+            # A place that is a link leads into the home directory.
+            is_linked = files.place_of(in_home) in files.PLACES
+            found.add((in_home if is_linked else in_home.partition("/")[2], without_mode(value)))
+    return found
 
 
 def final_versions(lab, reference):
@@ -23,7 +30,7 @@ def final_versions(lab, reference):
         writer = version.writer
         if writer.step.command == "edit" or lab.witnesses.events("started", writer.name):
             last[version.item] = version
-    return [version for version in last.values() if not version.is_given_up]
+    return [version for version in last.values() if not allow(lab, "given up", version.is_given_up)]
 
 
 def written(lab, version):
@@ -45,7 +52,11 @@ def check_anywhere(lab, user, versions):
         contents = owned(lab, user)
         values = [(it, written(lab, it)) for it in versions]
         files_only = [it for it in values if it[1] and not it[1].startswith(("folder", "link"))]
-        return [(it, value) for it, value in files_only if without_mode(value) not in contents]
+        return [
+            (version, value)
+            for version, value in files_only
+            if (version.item, without_mode(value)) not in contents
+        ]
 
     for job in sorted({version.writer for version, _ in missing()}, key=lambda it: it.typed_at):
         lab.type(job.machine, "pull", job.handle, f"--to=../rescued-{job.name}")
@@ -61,7 +72,7 @@ def check(lab):
             if version.home_at is not None and unit_of(version.item) not in reference.diverged:
                 check_path(lab, version)
                 lab.counts["results compared"] += 1
-            elif version.writer.state == "succeeded" or version.writer.lineage:
+            elif not allow(lab, "files of a flood", has_flooded(lab, version.writer)):
                 elsewhere.append(version)
                 lab.counts["results searched"] += 1
         check_anywhere(lab, user, elsewhere)
