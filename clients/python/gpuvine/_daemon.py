@@ -93,6 +93,8 @@ class Daemon:
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             errors="replace",
+            # Standard error is read only after a failure, so a log would fill the pipe.
+            env={name: value for name, value in os.environ.items() if name != "GPUVINE_LOG"},
             # Ctrl-C in the terminal must not end a copy that a background thread has started.
             start_new_session=True,
         )
