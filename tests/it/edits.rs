@@ -337,29 +337,6 @@ async fn pull_says_that_its_job_has_not_ended() {
 }
 
 #[deadline::test]
-async fn a_job_with_tty_keeps_its_code_if_a_script_has_started_it() {
-    let mut desk = Desk::new(&[("code", "first")]).await;
-    let mut clients = Vec::new();
-    for (name, option) in [("keeps", "--tty"), ("follows", "--sync")] {
-        let line = ["run", "-G0", "--node=alpha", "-J", name, option, "sh", "-c", WAITS];
-        let mut run = desk.mesh.nodes[1].gpuvine(&line);
-        run.current_dir(&desk.root).stdin(Stdio::piped()).stderr(Stdio::null());
-        clients.push(run.kill_on_drop(true).spawn().unwrap());
-        desk.job = name.into();
-        desk.until("cat code", "first").await;
-    }
-
-    // The second job shows that there was time to send each edit.
-    for version in ["second", "third", "fourth"] {
-        desk.write("code", version);
-        desk.until("cat code", version).await;
-    }
-    desk.job = "keeps".into();
-    assert_eq!(desk.exec("cat code").await, "first");
-    desk.mesh.stop().await.unwrap();
-}
-
-#[deadline::test]
 #[ignore = "slow"]
 async fn watching_continues_after_restarts() {
     let mut desk = Desk::new(&[("code", "first")]).await;

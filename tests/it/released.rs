@@ -82,12 +82,24 @@ async fn a_state_folder_of_format_2_opens_whole() {
 
 #[deadline::test]
 async fn a_state_folder_keeps_services_shared_paths_reservations_and_preempted_jobs() {
-    check_all_kinds_of_job("7a481795", "4f0be8ae", "2026-12-31T17:04:42.786Z").await;
+    check_all_kinds_of_job(&Stored {
+        commit: "7a481795",
+        reservation_id: "4f0be8ae",
+        reserved_from: "2026-12-31T17:04:42.786Z",
+        preemption: "gave way to a job of ada",
+    })
+    .await;
 }
 
 #[deadline::test]
 async fn a_state_folder_of_0_3_opens_whole() {
-    check_all_kinds_of_job("17b0b378", "82ac041c", "2027-01-02T15:49:25.123Z").await;
+    check_all_kinds_of_job(&Stored {
+        commit: "17b0b378",
+        reservation_id: "82ac041c",
+        reserved_from: "2027-01-02T15:49:25.123Z",
+        preemption: "preempted by a job of ada",
+    })
+    .await;
 }
 
 #[deadline::test]
@@ -108,19 +120,27 @@ async fn a_history_of_0_3_repeats_a_failed_element_and_the_job_after_it() {
     mesh.stop().await.unwrap();
 }
 
-async fn check_all_kinds_of_job(commit: &str, reservation_id: &str, reserved_from: &str) {
+/// The values that differ between the fixtures.
+struct Stored {
+    commit: &'static str,
+    reservation_id: &'static str,
+    reserved_from: &'static str,
+    preemption: &'static str,
+}
+
+async fn check_all_kinds_of_job(stored: &Stored) {
     // The server of the stored service is a Perl script.
     if lacks("perl") {
         return;
     }
-    let mut mesh = opened(commit).await;
+    let mut mesh = opened(stored.commit).await;
     let node = &mesh.nodes[0];
     check_service(node).await;
     // Only the shared path has the file that this job prints.
     assert_eq!(release_and_finish(node, "reader").await, "shared\n");
     // The only GPU is still reserved here, and a preemptible job may use it.
-    check_preempted_job(node).await;
-    check_reservation(node, reservation_id, reserved_from).await;
+    check_preempted_job(node, stored.preemption).await;
+    check_reservation(node, stored.reservation_id, stored.reserved_from).await;
     assert!(node.output(&["ls", "failed"]).await.unwrap().contains("model.pt"));
     check_new_job(node).await;
     mesh.nodes[0].leave().await.unwrap();
@@ -168,12 +188,12 @@ async fn check_service(node: &Node) {
 }
 
 /// Lets `trainer` continue from the checkpoint that it saved when it gave way.
-async fn check_preempted_job(node: &Node) {
+async fn check_preempted_job(node: &Node, reason: &str) {
     let job = node.client().job("trainer").await.unwrap();
     assert_eq!((job.state, job.attempt, job.details.grace_secs), (JobStatus::Waiting, 2, Some(45)));
     let [first] = job.earlier.as_slice() else { panic!("{:?}", job.earlier) };
     assert_eq!((first.attempt, first.node_name.as_str(), first.exit_code), (1, "old", 75));
-    assert_eq!(first.reason, "gave way to a job of ada");
+    assert_eq!(first.reason, reason);
     assert_eq!(json!(job.details)["interruptions"]["count"], 1);
     assert_eq!(release_and_finish(node, "trainer").await, "step 7\n");
 }

@@ -1,7 +1,6 @@
 //! Keeps sending edits to a job, whatever happens to the job or to the connection.
 
 use std::convert::Infallible;
-use std::io::IsTerminal as _;
 
 use tokio::time::timeout;
 
@@ -27,9 +26,7 @@ impl Following {
         options: &JobOptions,
         asked: Option<bool>,
     ) -> Result<Option<Self>, Failure> {
-        // A script may change the project for its next job while this job runs.
-        let is_interactive = options.tty && std::io::stdin().is_terminal();
-        if !asked.unwrap_or(is_interactive) {
+        if !asked.unwrap_or(options.tty) {
             return Ok(None);
         }
         let source = match (options.array.is_some(), options.sends_project()) {
