@@ -88,6 +88,10 @@ def code_is_fresh(claim):
     return claim.job.is_fresh and "." in claim.job.step.values("--out")
 
 
+def service_shares_code(claim):
+    return claim.job.lineage and "." in claim.job.step.values("--out")
+
+
 def nothing_is_fresh(claim):
     return claim.job.is_fresh and not claim.job.named
 
@@ -178,13 +182,18 @@ def places_of_service_elsewhere(claim):
     return {place for version in elsewhere for place in version.named}
 
 
-def databases_of_moving_job(claim):
+def shared_paths_of_moving_job(claim):
     may_move = claim.job.step.values("--preemptible") or claim.job.step.values("--restart-on")
-    return claim.places & claim.job.may_share if may_move else set()
+    shared = claim.places & claim.job.may_share | places_shared_earlier(claim)
+    return shared if may_move else set()
 
 
 def restarts_without_results(claim):
     return claim.job.may_restart and (not claim.job.named or len(claim.job.indexes) > 1)
+
+
+def predecessor_is_attached(claim):
+    return claim.other in predecessors(claim) and claim.other.is_attached
 
 
 def drops_callers(claim):
@@ -279,6 +288,15 @@ def place_is_missing(claim):
     writes = events_before(claim, "wrote", claim.during[0])
     written = [item for write in writes for item, value in write["items"].items() if value]
     return claim.job.may_restart or not claim.places & places_in(" ".join(written))
+
+
+def folder_has_stayed_elsewhere(claim):
+    """A job has replaced the file by a directory, and this machine does not get its results."""
+    versions = claim.lab.references[claim.job.user].versions[claim.words["unit"]]
+    folders = [version for version in versions if version.value == "folder"]
+    return any(
+        version.writer.machine != claim.job.machine or not version.comes_home for version in folders
+    )
 
 
 def has_elements(claim):

@@ -47,6 +47,9 @@ TABLE = {
     "--fresh with --out .": Excuse(
         REFUSAL, "--fresh: .* also means your code", causes.code_is_fresh
     ),
+    "service with --out .": Excuse(
+        REFUSAL, r"jobs cannot share \./: the command starts there", causes.service_shares_code
+    ),
     "--fresh without --out": Excuse(REFUSAL, "--fresh needs --out", causes.nothing_is_fresh),
     "update without its data": Excuse(
         REFUSAL, rf"keeps its data in {PLACES} on", causes.update_lacks_data
@@ -87,15 +90,20 @@ TABLE = {
     "service data elsewhere": Excuse(
         WARNING, "this version starts without earlier data", causes.places_of_service_elsewhere
     ),
-    "own copy of a database": Excuse(
+    "own copy of a shared path": Excuse(
         WARNING,
         rf"gets its own copy of {PLACES}, so .* it could not (continue|leave)",
-        causes.databases_of_moving_job,
+        causes.shared_paths_of_moving_job,
     ),
     "restart from scratch": Excuse(
         WARNING,
         "without --out, the job starts from scratch|without its own checkpoints",
         causes.restarts_without_results,
+    ),
+    "waits for an attached job": Excuse(
+        WARNING,
+        rf"keep this machine running until job {OTHER} has ended",
+        causes.predecessor_is_attached,
     ),
     "update drops --allow": Excuse(WARNING, "this one has no --allow", causes.drops_callers),
     "no room for the job's files": Excuse(
@@ -166,8 +174,21 @@ TABLE = {
         COMMAND, "^(pull|cp|ls|logs|wait|attach): .*removed", causes.files_were_given_up
     ),
     "files of a lost attempt": Excuse(COMMAND, "^pull: .*the job was lost", after_step("days")),
+    "attached job": Excuse(
+        COMMAND,
+        "^(attach|requeue): .*(belongs to a running|is not detached)",
+        lambda claim: claim.job.is_attached,
+    ),
+    "earlier results come first": Excuse(
+        COMMAND, "^pull: .*results of earlier jobs are downloaded first", causes.predecessors
+    ),
+    "file in a directory's place": Excuse(
+        COMMAND,
+        r"^(run|wait|attach|pull): .* (?P<unit>\S+) is a file or a link here",
+        causes.folder_has_stayed_elsewhere,
+    ),
     "no such file": Excuse(COMMAND, rf"^cp: .* has no file {PLACES}$", causes.place_is_missing),
-    "files of an array": Excuse(COMMAND, "^(cp|ls): .* is an array", causes.has_elements),
+    "whole array": Excuse(COMMAND, "^(attach|cp|ls): .* is an array", causes.has_elements),
     "service waits for a job": Excuse(
         CALL, rf"job {OTHER} .*has not ended yet|held", causes.service_is_blocked
     ),

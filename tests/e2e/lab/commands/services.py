@@ -14,7 +14,7 @@ from submission import known_options, new_job, program, submit
 from commands import command
 
 NAME = "store"
-NEUTRAL = ["--allow=all", "--concurrency=2", "--ready=/health", "--start-timeout=900d", "--detach"]
+NEUTRAL = ["--allow=all", "--concurrency=2", "--ready=/health", "--start-timeout=300d", "--detach"]
 
 
 def draw_version(drawing):
