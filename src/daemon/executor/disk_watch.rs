@@ -229,6 +229,7 @@ impl DiskGuard {
             let Some(since) = starts.min() else { continue };
             let stopped = self.shortage.lock().stopped_at.get(&folder.user).copied();
             let since = since.max((stopped.unwrap_or(0), 0));
+            let since = since.max(folder.open_since().unwrap_or_default());
             let mut own = Written::default();
             let count = |file: &Metadata| count(file, [&mut own, &mut writer.sum]);
             TaskFiles::changed_in(&folder.path, since, count);

@@ -9,8 +9,9 @@ use std::path::Path;
 use rustix::fs::{AtFlags, unlinkat};
 use rustix::process::Pid;
 
-use super::caches::UserFolder;
+use super::caches::{LIVE, UNFINISHED, UserFolder};
 use super::removal::{Cause, Permit, StoredKind, may_remove};
+use super::shared_paths::SHARED;
 use super::task_files::TaskFiles;
 use super::task_folders::walk;
 use super::task_state::{BEGUN, trail};
@@ -76,6 +77,19 @@ impl TaskFiles {
 }
 
 impl UserFolder {
+    /// For a shared path, the first time at which a task can have changed it. The node itself has
+    /// written all older files.
+    pub(crate) fn open_since(&self) -> Option<Changed> {
+        // In a home or a cache, a task could create this file.
+        let name = self.path.file_name()?.to_str()?;
+        if !name.starts_with(LIVE) && !name.starts_with(UNFINISHED) {
+            return None;
+        }
+
+        let (secs, nanos) = changed(&self.path.join(SHARED).metadata().ok()?);
+        Some((secs, nanos + 1))
+    }
+
     /// Removes what has filled the disk since a time, if that may go. Returns whether it did.
     pub(crate) fn remove_flood(&self, since: Changed) -> io::Result<bool> {
         if self.kind != StoredKind::Home {

@@ -33,8 +33,8 @@ use crate::model::time::Duration;
 use crate::runtime::os::account::Account;
 use crate::runtime::protocol::SharedPathMount;
 
-/// The file with the [`SharedPath`] of such a folder.
-const SHARED: &str = "shared";
+/// The file with the [`SharedPath`] of such a folder. It is written once, after the first files.
+pub(super) const SHARED: &str = "shared";
 
 /// The file in it that names the task that has started last.
 const LAST_TASK: &str = "last-task";

@@ -156,6 +156,39 @@ async fn an_earlier_flood_in_a_shared_path_is_not_blamed_on_an_idle_job() {
 
 #[deadline::test]
 #[ignore = "slow"]
+async fn the_first_files_of_a_shared_path_are_not_blamed_on_an_idle_job() {
+    if !root_or_skip("a disk that is nearly full") {
+        return;
+    }
+    let (mesh, _disk) = with_small_server(GPU).await;
+    let bob = &mesh.nodes[1];
+    let gate = Gate::new(&mesh);
+    let idle = submit(bob, &project(&mesh, "idle"), "", &gate.then("true")).await;
+    reaches(bob, &idle, JobStatus::Running).await;
+
+    let folder = project(&mesh, "sharing");
+    std::fs::create_dir(folder.join("runs")).unwrap();
+    std::fs::write(folder.join("runs/model"), vec![1; 44 << 20]).unwrap();
+    let sharing =
+        submit(bob, &folder, "-G0 --node alpha --out-shared runs", &gate.then("true")).await;
+    reaches(bob, &sharing, JobStatus::Running).await;
+
+    // After each failure of a job, the node looks at its disk.
+    let disk = rustix::fs::statvfs(mesh.root().join("alpha")).unwrap();
+    let ballast = disk.f_bavail * disk.f_frsize - (9 << 20);
+    let file = std::fs::File::create(mesh.root().join("alpha/ballast")).unwrap();
+    rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, ballast).unwrap();
+    let ada = &mesh.nodes[0];
+    let failing = submit(ada, &project(&mesh, "project"), "-G0 --node alpha", "false").await;
+    reaches(ada, &failing, JobStatus::Failed).await;
+
+    gate.open();
+    bob.output(&["wait", &idle, &sharing]).await.unwrap();
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
 async fn a_database_with_a_log_can_leave_a_full_disk() {
     if !root_or_skip("a database on a full disk") {
         return;
