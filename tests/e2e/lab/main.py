@@ -25,7 +25,8 @@ def plans_of(word):
     """The names and steps of a seed, of a range of seeds, or of the plan in a file."""
     first, _, last = word.partition("-")
     if not first.isdigit():
-        return [(word, [plan.Step.parse(line) for line in Path(word).read_text().splitlines()])]
+        file = Path(word)
+        return [(file.name, [plan.Step.parse(line) for line in file.read_text().splitlines()])]
     seeds = range(int(first), int(last or first) + 1)
     return [(f"seed {seed}", episodes.draw(seed, COMMANDS.values())) for seed in seeds]
 
