@@ -26,6 +26,21 @@ async fn misbehave(mesh: &Mesh, options: &str, script: &str, words: &str) -> Str
     job
 }
 
+/// Leaves less than the margin of alpha's disk free, but enough to start a job.
+fn nearly_fill_disk(mesh: &Mesh) {
+    let disk = rustix::fs::statvfs(mesh.root().join("alpha")).unwrap();
+    let bytes = disk.f_bavail * disk.f_frsize - (9 << 20);
+    let file = std::fs::File::create(mesh.root().join("alpha/ballast")).unwrap();
+    rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
+}
+
+/// After each failure of a job, alpha looks at its disk.
+async fn let_node_look(mesh: &Mesh) {
+    let ada = &mesh.nodes[0];
+    let failing = submit(ada, &project(mesh, "project"), "-G0 --node alpha", "false").await;
+    reaches(ada, &failing, JobStatus::Failed).await;
+}
+
 fn filling(place: &str) -> String {
     format!("while :; do head -c 1000000 /dev/zero {place}; sleep 0.05; done")
 }
@@ -141,13 +156,11 @@ async fn an_earlier_flood_in_a_shared_path_is_not_blamed_on_an_idle_job() {
     misbehave(&mesh, "--out-shared runs", &filling(">> runs/dump"), "it was filling the disk")
         .await;
 
-    // The shortage ends and returns. After each failure of a job, the node looks at its disk.
-    let ada = &mesh.nodes[0];
-    for bytes in [0, 37 << 20] {
-        std::fs::write(&ballast, vec![0; bytes]).unwrap();
-        let failing = submit(ada, &project(&mesh, "project"), "-G0 --node alpha", "false").await;
-        reaches(ada, &failing, JobStatus::Failed).await;
-    }
+    // The shortage ends, and then returns.
+    std::fs::remove_file(ballast).unwrap();
+    let_node_look(&mesh).await;
+    nearly_fill_disk(&mesh);
+    let_node_look(&mesh).await;
 
     gate.open();
     bob.output(&["wait", &idle]).await.unwrap();
@@ -173,14 +186,8 @@ async fn the_first_files_of_a_shared_path_are_not_blamed_on_an_idle_job() {
         submit(bob, &folder, "-G0 --node alpha --out-shared runs", &gate.then("true")).await;
     reaches(bob, &sharing, JobStatus::Running).await;
 
-    // After each failure of a job, the node looks at its disk.
-    let disk = rustix::fs::statvfs(mesh.root().join("alpha")).unwrap();
-    let ballast = disk.f_bavail * disk.f_frsize - (9 << 20);
-    let file = std::fs::File::create(mesh.root().join("alpha/ballast")).unwrap();
-    rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, ballast).unwrap();
-    let ada = &mesh.nodes[0];
-    let failing = submit(ada, &project(&mesh, "project"), "-G0 --node alpha", "false").await;
-    reaches(ada, &failing, JobStatus::Failed).await;
+    nearly_fill_disk(&mesh);
+    let_node_look(&mesh).await;
 
     gate.open();
     bob.output(&["wait", &idle, &sharing]).await.unwrap();
