@@ -22,7 +22,7 @@ use crate::model::grant::Refusal;
 use crate::model::task::Outcome;
 use crate::model::task::TaskId;
 use crate::model::text::printable;
-use crate::model::time::Duration;
+use crate::model::time::{Duration, WallTime};
 use crate::runtime::{
     Cause, Kept, SharedPathFolder, StoredKind, TaskFiles, UserFolder, bytes_in, may_remove,
 };
@@ -62,15 +62,37 @@ struct Shortage {
     /// The second by which a user's stopped task is gone. What it has left is not held against the
     /// user's other tasks, neither in this shortage nor in a later one.
     stopped_at: HashMap<String, i64>,
+    /// The task of each user that has ended last.
+    last_ends: HashMap<String, End>,
 }
+
+#[derive(Clone, Copy, Debug)]
+struct End {
+    task: TaskId,
+    at: WallTime,
+    has_failed: bool,
+}
+
+impl End {
+    fn is_before_change_of(self, file: &Metadata) -> bool {
+        let millis = file.ctime().saturating_mul(1_000) + file.ctime_nsec() / 1_000_000;
+        self.at < WallTime(millis.cast_unsigned())
+    }
+}
+
+/// What a task has written into its own folder, and that task.
+type MeasuredTask = (Written, Arc<LocalTask>);
 
 /// What the running tasks of one user have written.
 #[derive(Default)]
 struct Writer {
     sum: Written,
-    tasks: Vec<(Written, Arc<LocalTask>)>,
+    tasks: Vec<MeasuredTask>,
     /// The home, the caches and the shared paths, which those tasks have in common.
     shared: Vec<(Written, UserFolder)>,
+    /// The part of those files that no ended task can have written.
+    after_last_end: Written,
+    last_end: Option<End>,
 }
 
 impl DiskGuard {
@@ -102,9 +124,16 @@ impl DiskGuard {
         }
     }
 
-    /// A task has failed. It may have filled the disk since the last look.
-    pub(crate) async fn on_failure(&self) {
-        let _ = timeout(LOOKED_WITHIN, self.look()).await;
+    /// A task has ended. It may have filled the disk since the last look.
+    pub(crate) async fn on_end(&self, local: &LocalTask, outcome: &Outcome) {
+        let has_failed = outcome.exit_code() != 0 && !outcome.is_lost();
+        let end = End { task: local.task, at: clock::file_time(), has_failed };
+        let user = local.keeping.lock().user.clone();
+        self.shortage.lock().last_ends.insert(user, end);
+
+        if has_failed {
+            let _ = timeout(LOOKED_WITHIN, self.look()).await;
+        }
     }
 
     /// Why a user gets no further task here. Many short tasks fill a disk as surely as a long one.
@@ -204,10 +233,10 @@ impl DiskGuard {
 
     fn measure(&self, counts_inodes: bool) -> BTreeMap<String, Writer> {
         let now = clock::file_time().secs();
-        let count = |file: &Metadata, sums: [&mut Written; 2]| {
+        let count = |file: &Metadata, sums: &mut [&mut Written]| {
             let bytes = if counts_inodes { INODE } else { file.blocks() * 512 };
             let secs_ago = now.saturating_sub(file.ctime().cast_unsigned());
-            sums.into_iter().for_each(|sum| sum.add(bytes, secs_ago));
+            sums.iter_mut().for_each(|sum| sum.add(bytes, secs_ago));
         };
         let mut writers = BTreeMap::<String, Writer>::new();
         let running = self.table.running();
@@ -218,7 +247,7 @@ impl DiskGuard {
         for local in running {
             let writer = writers.entry(local.keeping.lock().user.clone()).or_default();
             let mut own = Written::default();
-            self.files.written_by(local.task, |file| count(file, [&mut own, &mut writer.sum]));
+            self.files.written_by(local.task, |file| count(file, &mut [&mut own, &mut writer.sum]));
             let so_far = self.files.write_calls(local.task);
             self.shortage.lock().written_before.entry(local.task).or_insert(so_far);
             writer.tasks.push((own, local));
@@ -230,12 +259,46 @@ impl DiskGuard {
             let stopped = self.shortage.lock().stopped_at.get(&folder.user).copied();
             let since = since.max((stopped.unwrap_or(0), 0));
             let since = since.max(folder.open_since().unwrap_or_default());
+
             let mut own = Written::default();
-            let count = |file: &Metadata| count(file, [&mut own, &mut writer.sum]);
-            TaskFiles::changed_in(&folder.path, since, count);
+            writer.last_end = self.shortage.lock().last_ends.get(&folder.user).copied();
+            TaskFiles::changed_in(&folder.path, since, |file| {
+                count(file, &mut [&mut own, &mut writer.sum]);
+                if writer.last_end.is_none_or(|end| end.is_before_change_of(file)) {
+                    count(file, &mut [&mut writer.after_last_end]);
+                }
+            });
             writer.shared.push((own, folder));
         }
         writers
+    }
+
+    /// The task that has written most of the new `bytes` in a folder that the user's tasks share.
+    /// `None` if that may be a task that has ended: only running processes say how much they have
+    /// written.
+    fn writer_of_shared<'a>(&self, writer: &'a Writer, bytes: u64) -> Option<&'a MeasuredTask> {
+        let counted = writer.tasks.iter().map(|measured| {
+            let task = measured.1.task;
+            let in_all = self.files.write_calls(task);
+            let before = self.shortage.lock().written_before.get(&task).copied();
+            (in_all.saturating_sub(before.unwrap_or(0)), in_all, measured)
+        });
+        let (lately, _, busiest) = counted.max_by_key(|(lately, in_all, _)| (*lately, *in_all))?;
+        if lately >= bytes / 16 {
+            return Some(busiest);
+        }
+
+        // Empty files, `fallocate` and `mmap` fill a disk without calls to `write`.
+        let mut tasks = writer.tasks.iter().map(|(_, local)| local.task);
+        let other_has_exited =
+            tasks.any(|task| task != busiest.1.task && self.files.has_exited(task));
+        if !other_has_exited && writer.after_last_end.last_minute >= bytes / 16 {
+            return Some(busiest);
+        }
+
+        // A task that has just failed still counts as running.
+        let failed = writer.last_end.filter(|end| end.has_failed)?;
+        writer.tasks.iter().find(|(_, local)| local.task == failed.task)
     }
 
     /// Kills the task of a user that writes most. With a grace period it would fill the rest.
@@ -243,14 +306,10 @@ impl DiskGuard {
         let shared = writer.shared.iter().max_by_key(|(written, _)| written.last_minute);
         let shared = shared
             .filter(|it| writer.tasks.iter().all(|task| task.0.last_minute < it.0.last_minute));
-        let most = writer.tasks.iter().max_by_key(|(written, local)| match shared {
-            Some(_) => {
-                let all = self.files.write_calls(local.task);
-                let before = self.shortage.lock().written_before.get(&local.task).copied();
-                (all.saturating_sub(before.unwrap_or(0)), all)
-            }
-            None => (written.last_minute, 0),
-        });
+        let most = match shared {
+            Some((written, _)) => self.writer_of_shared(writer, written.last_minute.min(margin)),
+            None => writer.tasks.iter().max_by_key(|(written, _)| written.last_minute),
+        };
         let Some((written, local)) = most.cloned() else { return };
         if let Some(Ok(Some(live))) = shared.map(|it| SharedPathFolder::open(it.1.path.clone())) {
             why = format!("{why}; its files stay in the shared {}", printable(&live.shared.path));

@@ -123,9 +123,7 @@ impl Launcher {
             // Its elements keep their exit codes, but the next ones must not get a broken GPU.
             self.gpus.failed(&local.gpus).await;
         }
-        if outcome.exit_code() != 0 && !outcome.is_lost() {
-            self.disk_guard.on_failure().await;
-        }
+        self.disk_guard.on_end(local, &outcome).await;
         if outcome.is_failure_of_command()
             && local.ended_because.get().is_none()
             && let Some(gpu) = self.gpus.failed(&local.gpus).await

@@ -71,6 +71,11 @@ impl TaskFiles {
         self.processes(task).filter_map(of).sum()
     }
 
+    /// Whether a task has begun, and has no process left.
+    pub(crate) fn has_exited(&self, task: TaskId) -> bool {
+        self.begun(task).is_some() && self.processes(task).next().is_none()
+    }
+
     fn processes(&self, task: TaskId) -> impl Iterator<Item = Pid> {
         trail(&self.folder(task)).into_iter().flat_map(|it| descendants(it.supervisor()))
     }

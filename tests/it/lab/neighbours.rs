@@ -169,6 +169,35 @@ async fn an_earlier_flood_in_a_shared_path_is_not_blamed_on_an_idle_job() {
 
 #[deadline::test]
 #[ignore = "slow"]
+async fn the_files_of_an_ended_job_are_not_blamed_on_an_idle_job() {
+    if !root_or_skip("a job that fills a disk") {
+        return;
+    }
+    // The first job fills the disk between two looks of the node. The second job leaves room.
+    for script in ["exec cat /dev/zero >runs/dump", "head -c 44M /dev/zero >runs/dump"] {
+        let (mesh, _disk) = with_small_server(GPU).await;
+        let bob = &mesh.nodes[1];
+        let gate = Gate::new(&mesh);
+        let folder = project(&mesh, "greedy");
+        let waits = format!("echo waiting; {}", gate.then("true"));
+        let idle = submit(bob, &folder, "--out-shared runs", &waits).await;
+        reaches(bob, &idle, JobStatus::Running).await;
+
+        let script = format!("mkdir -p runs; {script}");
+        let writer = submit(bob, &folder, "-G0 --node alpha --out-shared runs", &script).await;
+        if bob.output(&["wait", &writer]).await.is_ok() {
+            nearly_fill_disk(&mesh);
+            let_node_look(&mesh).await;
+        }
+
+        gate.open();
+        reaches(bob, &idle, JobStatus::Succeeded).await;
+        mesh.stop().await.unwrap();
+    }
+}
+
+#[deadline::test]
+#[ignore = "slow"]
 async fn the_first_files_of_a_shared_path_are_not_blamed_on_an_idle_job() {
     if !root_or_skip("a disk that is nearly full") {
         return;
