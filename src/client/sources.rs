@@ -43,7 +43,7 @@ pub(crate) fn complete(
     let around = Project::locate(&typed)?;
     let mut of_project = match around.as_ref().map(Usual::find).transpose() {
         Ok(found) => found.unwrap_or_default(),
-        // A mistake in a project must not stop a job that does not use the project.
+        // Version 0.2 does not read the file for such a job, so a mistake must not stop the job.
         Err(error) if !typed.sends_project() => {
             let mistake = error.error.message;
             progress.message(&format!("ignored the options of the project: {mistake}"));

@@ -296,8 +296,9 @@ fn a_relative_folder_in_a_script_is_one_of_the_project() {
         let args = complete(&[line, &[&script]].concat()).unwrap();
         (args.start_in.to_str().unwrap().to_owned(), args.options.chdir)
     };
-    assert_eq!(read("src", &[]), ("src".into(), None));
-    assert_eq!(read("src", &["--project", "."]), ("src".into(), None));
+    // The current directory is no project if the clone is in a directory of the system.
+    let project = folder.path().to_str().unwrap();
+    assert_eq!(read("src", &["--project", project]), ("src".into(), None));
     assert_eq!(read("src", &["--no-upload"]), (String::new(), Some("src".into())));
     assert_eq!(read("/data", &[]), (String::new(), Some("/data".into())));
 }

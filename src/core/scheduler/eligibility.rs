@@ -155,7 +155,9 @@ impl JobTerms<'_> {
             ..0,
             ranked.map(|(report, gpus, choice)| NodeChoice { report, gpus, choice: Ok(choice) }),
         );
-        all.order_by_key(|it| it.choice.map_or(Choice::NotNow, |it| it.max(Choice::NotNow)));
+        all.order_by_key(|node| {
+            node.choice.map_or(Choice::NotNow, |choice| choice.max(Choice::NotNow))
+        });
         all
     }
 }

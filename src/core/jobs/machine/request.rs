@@ -61,8 +61,8 @@ impl Jobs {
     fn waiting_in_order(&self) -> Vec<&JobRecord> {
         let waiting = self.jobs.values().filter(|entry| entry.is_requesting());
         let mut records: Vec<_> = waiting.map(|entry| &entry.record).collect();
-        records.order_by_cached_key(|it| {
-            (Reverse(it.spec.priority), it.key.is_none(), it.key, it.spec.submitted)
+        records.order_by_cached_key(|job| {
+            (Reverse(job.spec.priority), job.key.is_none(), job.key, job.spec.submitted)
         });
         let mut ahead = BTreeMap::<&str, usize>::new();
         let mut turns = Vec::new();

@@ -112,9 +112,9 @@ impl Snapshot {
         let has_servers = terms.has_servers(could.clone().map(NodeSnapshot::report));
         let could = could.filter(|node| !has_servers || !is_spared(node.report()));
         let mut nearest: Vec<Candidate> = could.map(|node| node.candidate(need)).collect();
-        nearest.order_by_key(|it| {
-            let missing = (need.gpus as usize).saturating_sub(it.free);
-            (it.state != NodeStatus::Serving, missing, it.node.id)
+        nearest.order_by_key(|candidate| {
+            let missing = (need.gpus as usize).saturating_sub(candidate.free);
+            (candidate.state != NodeStatus::Serving, missing, candidate.node.id)
         });
         let others = nearest.len().saturating_sub(NODES_MAX);
         nearest.truncate(NODES_MAX);
