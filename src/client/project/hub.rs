@@ -221,8 +221,8 @@ fn set_offline(
     let Some(pinned) = pinned else { return models };
     if !quiet {
         progress.news(&format!(
-            "{} names a revision, so the job loads only what --data names; to let it reach the \
-             Hub, add -e {HUB_OFFLINE}=0",
+            "{} names a revision, so the job loads only what --data names; to load more, add \
+             another --data hf://ORG/NAME",
             pinned.repository.named()
         ));
     }

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::{node, tell, telling};
-use crate::model::data::{DATA_MAX, HUB_OFFLINE, HubModel};
+use crate::model::data::{DATA_MAX, HUB_OFFLINE, HubModel, without_keys};
 use crate::runtime::environment::PATH;
 
 const DEFAULT_ENDPOINT: &str = "https://huggingface.co";
@@ -27,7 +27,7 @@ enum Obstacle {
     Unreachable,
     #[error("the Hub wants an HF_TOKEN with access to this model")]
     NeedsToken,
-    #[error("the Hub answers with status {0}")]
+    #[error("the Hub at {host} answers with status {0}", host = without_keys(&endpoint()))]
     Status(u16),
     #[error("the Hub has a newer commit")]
     OtherCommit,
@@ -55,9 +55,13 @@ pub(super) fn may_go_online(models: &OsStr) -> bool {
     true
 }
 
+fn endpoint() -> String {
+    std::env::var("HF_ENDPOINT").unwrap_or_else(|_| DEFAULT_ENDPOINT.into())
+}
+
 /// The headers of all answers to a request for a file. A renamed model has a redirect.
 fn ask(model: &HubModel) -> io::Result<String> {
-    let endpoint = std::env::var("HF_ENDPOINT").unwrap_or_else(|_| DEFAULT_ENDPOINT.into());
+    let endpoint = endpoint();
     let path = format!("{}/resolve/main/{}", model.name, model.file);
     let url = format!("{}/{}", endpoint.trim_end_matches('/'), utf8_percent_encode(&path, ESCAPED));
 

@@ -11,7 +11,7 @@ use crate::client::project::packs::{PackedData, needs_packs};
 use crate::client::project::{LeftOut, Scan, only_file, only_places, scan_data};
 use crate::content::PrivateFolders;
 use crate::model::compat::task::TaskOptions;
-use crate::model::data::{HUB, name_at};
+use crate::model::data::{HUB, name_at, without_keys};
 use crate::model::files::{FileHash, Manifest};
 use crate::model::task::IMAGE_FOLDER;
 use crate::model::text::printable;
@@ -69,6 +69,7 @@ impl Upload<'_> {
                     if !self.quiet {
                         let at = at.join(name_at(address).unwrap_or_default());
                         let at = printable(&at.to_string_lossy());
+                        let named = without_keys(named);
                         self.progress.news(&format!("{named} is {at} in the job"));
                     }
                     submitted.push(one.describe(false)?);
