@@ -227,7 +227,7 @@ async fn a_node_downloads_data_once_and_continues_after_a_lost_connection() {
         let output = run(&mesh.nodes[0], &root, &read).await;
         let told = text(&output.stderr);
         assert_eq!(output.stdout, DATA, "{told}");
-        assert!(told.contains(&format!("{address} is set/set.bin in the job")), "{told}");
+        assert!(told.contains(&format!("{server}/set.bin is set/set.bin in the job")), "{told}");
     }
     let (first, second) = (requests.recv().await.unwrap(), requests.recv().await.unwrap());
     assert!(!first.contains("Range") && second.contains("Range: bytes=5-"), "{first}{second}");
