@@ -23,7 +23,7 @@ use super::output::Printer;
 use super::ticket::Join;
 use super::{leave, up};
 use crate::api::client::Client;
-use crate::api::{Code, NodeView};
+use crate::api::{Code, NodeStatus, NodeView};
 use crate::auth::Ticket;
 use crate::client::progress::{Notice, TRY_AGAIN};
 use crate::clock;
@@ -288,7 +288,7 @@ async fn wait(
     let mut has_answered = false;
     while clock::now() < until {
         match tokio::try_join!(client.status(), client.nodes()) {
-            Ok((status, nodes)) if is_admitted(&nodes) && status.controller.is_some() => {
+            Ok((status, nodes)) if is_ready(&nodes, status.controller.is_some()) => {
                 end_if_second(started.and_then(|started| started.child), &client).await;
                 let (Paths { dir, socket }, nodes) = (paths, status.members_alive);
                 let (node, name, mesh) = (status.node, status.name, status.mesh);
@@ -334,8 +334,10 @@ async fn end_if_second(child: Option<std::process::Child>, client: &Client) {
     }
 }
 
-fn is_admitted(nodes: &[NodeView]) -> bool {
-    nodes.iter().any(|node| node.me && node.seniority.is_some())
+/// Whether this node is admitted, and knows a controller. A guest without a network has none.
+fn is_ready(nodes: &[NodeView], has_controller: bool) -> bool {
+    let Some(own) = nodes.iter().find(|node| node.me) else { return false };
+    own.seniority.is_some() && (has_controller || own.state == NodeStatus::Guest)
 }
 
 /// Why a daemon has ended: the last line of its log.

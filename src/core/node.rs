@@ -123,6 +123,10 @@ impl Node {
         let mut directory = Directory::new();
         directory.insert(reporting.signed().clone(), now);
         directory.mark(me, true, now);
+        let mut election = Election::new(key.clone(), config.term, config.listen, now);
+        if !peer_rights.may_lead(me) {
+            election.become_guest();
+        }
         let mut node = Self {
             me,
             candidates: Vec::new(),
@@ -136,7 +140,7 @@ impl Node {
             remembered: Remembered::new(config.reports, now),
             membership: Membership::new(me, start, fork()),
             repair: Repair::new(fork()),
-            election: Election::new(key.clone(), config.term, config.listen, now),
+            election,
             neighbours: Neighbours::new(me, config.bootstrap, config.remembered, fork()),
             controller: Controller::new(key.clone()),
             ledger,

@@ -93,6 +93,8 @@ pub enum Effect {
 pub struct Election {
     me: NodeId,
     key: Key,
+    /// Whether this node lacks the role `node`. Other nodes would drop its claim.
+    is_guest: bool,
     /// The claim of the controller that this node follows.
     followed: Option<Signed<Claim>>,
     /// Why that controller is considered lost, if it is.
@@ -136,6 +138,7 @@ impl Election {
         Self {
             me: key.id(),
             key,
+            is_guest: false,
             followed: None,
             lost: None,
             term,
@@ -150,6 +153,11 @@ impl Election {
             patience: 1,
             suspicions: BTreeMap::new(),
         }
+    }
+
+    /// Makes this node a guest, which may watch the controller but never claims a term.
+    pub(crate) fn become_guest(&mut self) {
+        self.is_guest = true;
     }
 
     /// The controller that this node follows, and its term.
@@ -341,7 +349,9 @@ impl Election {
         // higher term, so this node has to claim again.
         if leadership.controller == self.me {
             self.term = self.term.max(leadership.term);
-            self.lost.get_or_insert(Why::Restarted);
+            if !self.is_guest {
+                self.lost.get_or_insert(Why::Restarted);
+            }
             return;
         }
         self.follow(claim, out);
@@ -364,7 +374,7 @@ impl Election {
 
     /// Claims a term if there is no controller and no higher-ranked node has claimed one.
     fn consider_claim(&mut self, now: Instant, out: &mut Outbox<Effect>) {
-        let could = self.candidates.contains(&self.me);
+        let could = !self.is_guest && self.candidates.contains(&self.me);
         if !self.is_vacant() || self.listen_until.is_some() || !could || self.pending.is_some() {
             if !self.is_vacant() {
                 self.claim_at = None;

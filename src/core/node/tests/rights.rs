@@ -81,6 +81,38 @@ fn a_grant_that_a_guest_has_signed_itself_is_refused() {
 }
 
 #[test]
+fn a_guest_without_a_network_claims_no_term_and_finds_its_controller_again() {
+    for secs in [3, 60] {
+        let mut mesh = Mesh::new(&[1]);
+        let server = mesh.ids[0];
+        let guest = key(1).id();
+        let rights = Rights { submit: true, ..Rights::NONE };
+        mesh.nodes.insert(guest, Node::new(Config { rights, ..config(1, None) }, mesh.now));
+        mesh.ids.push(guest);
+        mesh.input(server, Input::Recognized(guest, rights, None));
+        link(&mut mesh, server, guest);
+        let leadership = mesh.nodes[&server].election().leadership();
+
+        let unreachable = mesh.nodes.remove(&server).unwrap();
+        mesh.input(guest, Input::Unlinked(server));
+        mesh.run(Duration::from_secs(secs));
+        assert_eq!(mesh.nodes[&guest].election().leadership(), leadership, "{secs} s");
+
+        mesh.nodes.insert(server, unreachable);
+        link(&mut mesh, server, guest);
+        mesh.submit(1, 1, 1);
+        mesh.run(Duration::from_secs(1));
+        assert_eq!(mesh.running.len(), 1, "{secs} s");
+    }
+}
+
+fn link(mesh: &mut Mesh, one: NodeId, other: NodeId) {
+    mesh.input(one, Input::Linked(other));
+    mesh.input(other, Input::Linked(one));
+    mesh.run(Duration::from_secs(5));
+}
+
+#[test]
 fn no_controller_overrides_the_users_that_a_node_allows() {
     let mut mesh = Mesh::new(&[1, 0]);
     let mut config = config(0, Some(0));

@@ -88,6 +88,11 @@ impl Election {
     /// Considers the controller lost if most standbys suspect it.
     pub(super) fn count_suspicions(&mut self, now: Instant) {
         self.suspicions.retain(|_, until| *until > now);
+        // A guest cannot replace the controller, so it keeps pinging until the controller answers.
+        if self.is_guest {
+            return;
+        }
+
         let Some(before) = self
             .controller()
             .filter(|_| self.watch.suspects && self.lost.is_none() && self.is_standby())
