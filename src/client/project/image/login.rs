@@ -18,6 +18,10 @@ use crate::model::image::{RegistryLogin, is_archive, qualified, registry_of};
 /// Docker's name for the login at Docker Hub.
 const DOCKER_HUB: &str = "https://index.docker.io/v1/";
 
+/// After a login in a browser, Docker stores the OAuth tokens of the whole account under keys that
+/// end like this. They are no logins at a registry.
+const ACCOUNT_TOKENS: [&str; 2] = ["/v1/access-token", "/v1/refresh-token"];
+
 /// Most bytes of a login. The keys of Google and the tokens of Amazon have about 3,000.
 const BYTES_MAX: usize = 16 * 1024;
 
@@ -97,7 +101,7 @@ fn in_text(text: &str, image: &str) -> Result<Option<RegistryLogin>, String> {
         .map_err(|error| format!("line {} is not valid; log in again", error.line()))?;
     let stored = best_match(logins.auths, image);
     let helper = best_match(logins.cred_helpers, image).map(|(_, helper)| helper);
-    let helper = helper.or_else(|| logins.creds_store.filter(|_| stored.is_some()));
+    let helper = helper.or(logins.creds_store);
     let (server, stored) = stored.unwrap_or_else(|| (registry_of(image), RegistryLogin::default()));
     let server = if server == "docker.io" { DOCKER_HUB } else { &server };
     let login = match helper.filter(|helper| !helper.is_empty()) {
@@ -111,7 +115,8 @@ fn in_text(text: &str, image: &str) -> Result<Option<RegistryLogin>, String> {
     }
 }
 
-/// The entry whose key is the longest beginning of an image's name.
+/// The entry whose key is the longest beginning of an image's name. Among the names of Docker Hub,
+/// the key that Docker itself reads wins.
 fn best_match<T>(entries: Option<BTreeMap<String, T>>, image: &str) -> Option<(String, T)> {
     let name = without_alias(&qualified(image));
     let length = |key: &str| {
@@ -122,7 +127,11 @@ fn best_match<T>(entries: Option<BTreeMap<String, T>>, image: &str) -> Option<(S
         let is_whole = rest.is_empty() || scope.contains('/') && rest.starts_with([':', '@']);
         (is_whole || rest.starts_with('/')).then_some(scope.len())
     };
-    entries?.into_iter().filter(|(key, _)| length(key).is_some()).max_by_key(|(key, _)| length(key))
+
+    let mut entries = entries?;
+    entries.retain(|key, _| !ACCOUNT_TOKENS.iter().any(|end| key.ends_with(end)));
+    let matching = entries.into_iter().filter(|(key, _)| length(key).is_some());
+    matching.max_by_key(|(key, _)| (length(key), key == DOCKER_HUB, !key.contains("://")))
 }
 
 /// Docker Hub has three host names.
@@ -179,6 +188,24 @@ mod tests {
             let found = in_text(text, image).unwrap().map(|login| login.auth);
             assert_eq!(found.as_deref(), expected, "{image}");
         }
+    }
+
+    #[test]
+    fn the_tokens_of_a_docker_account_are_no_login() {
+        let tokens = r#""https://index.docker.io/v1/access-token": {"auth": "access"},
+            "https://index.docker.io/v1/refresh-token": {"auth": "refresh"}"#;
+        assert!(in_text(&format!(r#"{{"auths": {{{tokens}}}}}"#), "ubuntu").unwrap().is_none());
+
+        let logins = r#""https://index.docker.io/v1/": {"auth": "hub"},
+            "registry-1.docker.io": {"auth": "alias"}"#;
+        let text = format!(r#"{{"auths": {{{tokens}, {logins}}}}}"#);
+        assert_eq!(in_text(&text, "ubuntu").unwrap().unwrap().auth, "hub");
+    }
+
+    #[test]
+    fn the_default_helper_is_asked_without_an_entry_for_the_registry() {
+        let why = in_text(r#"{"credsStore": "gpuvine-missing"}"#, "lab.io/a").unwrap_err();
+        assert!(why.starts_with("cannot run docker-credential-gpuvine-missing: "), "{why}");
     }
 
     #[test]
