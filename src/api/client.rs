@@ -191,6 +191,11 @@ impl Client {
         self.get(&self.jobs_path(&format!("?all={all}"))).await
     }
 
+    /// The caller's own jobs on this node. A daemon before 0.4 lists those of all users.
+    pub(crate) async fn own_jobs(&self) -> Result<Vec<JobView>, ClientError> {
+        self.get(&self.jobs_path("?own=true")).await
+    }
+
     /// Makes a request, and repeats it if the daemon stops before it answers.
     ///
     /// # Errors

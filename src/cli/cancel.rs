@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::exit::{Exit, Failure};
 use super::output::Printer;
-use crate::api::client::{CANCELLED_MAX, Cancellation, Client, ClientError, keep_one_of_each};
+use crate::api::client::{CANCELLED_MAX, Cancellation, Client, ClientError};
 use crate::api::{Code, JobReason, JobStatus, JobView, messages};
 use crate::client::progress::{Notice, Progress as _};
 use crate::client::user;
@@ -57,11 +57,7 @@ async fn own_jobs(
     client: &Client,
     printer: &Printer,
 ) -> Result<(Vec<JobView>, Vec<String>), ClientError> {
-    let (mut jobs, missing) = client.jobs_elsewhere().await?;
-    jobs.extend(client.jobs(false).await?);
-    keep_one_of_each(&mut jobs, |job| job);
-    let owner = user::owner(client).await?;
-    jobs.retain(|job| job.owner == owner && !job.state.is_ended());
+    let (mut jobs, missing) = user::unfinished_jobs(client).await?;
     let services = jobs.extract_if(.., |job| job.details.service.is_some());
     let services: BTreeSet<String> = services.map(|job| job.name).collect();
     if !services.is_empty() {

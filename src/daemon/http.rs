@@ -182,6 +182,8 @@ impl Api {
 struct Parameters {
     /// Whether to add the running jobs of other nodes, or the members that were seen long ago.
     all: bool,
+    /// Whether to list only the jobs of the user who asks.
+    own: bool,
     /// Whether to answer only when the job has ended, or after some time.
     wait: bool,
     /// Whether to cancel without a grace period.
@@ -215,6 +217,14 @@ impl User {
         match self {
             Self::Job(_) | Self::Local(_) => self.clone(),
             Self::Remote { name, .. } => Self::Remote { name: name.clone(), is_admin: false },
+        }
+    }
+
+    /// The same user without the rights of an admin, also on this machine.
+    fn without_admin(&self) -> Self {
+        match self {
+            Self::Local(user) => Self::Local(LocalUser { is_admin: false, ..user.clone() }),
+            Self::Job(_) | Self::Remote { .. } => self.as_owner(),
         }
     }
 }

@@ -210,3 +210,40 @@ async fn many_jobs_are_cancelled_in_their_order_also_around_names_and_unknown_id
     assert_ne!(code(&output), 0);
     mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn cancelling_all_jobs_spares_an_account_with_the_same_name_on_another_machine() {
+    let mesh = mesh(&[("server", "sim:1xA100-80G"), ("laptop", "none")]).await;
+    let server = &mesh.nodes[0];
+    let other = mesh.nodes[1].output(&["submit", "--hold", "true"]).await.unwrap();
+    let handed_over = server.until("the laptop's job", |view| {
+        view.jobs.iter().find(|job| job.id == other.trim() && job.home == "server").map(drop)
+    });
+    handed_over.await.unwrap();
+
+    for line in [&["cancel", "--all", "--yes"][..], &["scancel", "--me"]] {
+        let own = server.output(&["submit", "--hold", "true"]).await.unwrap();
+        server.output(line).await.unwrap();
+        let client = server.client();
+        assert_eq!(client.job(own.trim()).await.unwrap().state, JobStatus::Cancelled, "{line:?}");
+        assert_eq!(client.job(other.trim()).await.unwrap().state, JobStatus::Waiting, "{line:?}");
+    }
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn the_waiting_job_of_another_user_is_named_as_theirs() {
+    let mesh =
+        mesh_of_users(&[("server", "ada", "sim:1xA100-80G"), ("laptop", "bob", "none")]).await;
+    let job = mesh.nodes[0].output(&["submit", "--hold", "true"]).await.unwrap();
+    let job = job.trim();
+    let laptop = &mesh.nodes[1];
+    while !laptop.output(&["jobs", "--all"]).await.unwrap().contains(job) {}
+
+    let refused = gpuvine(laptop, &["forward", job, "9000:8000"], b"").await;
+    let expected = format!(
+        "gpuvine: job {job} belongs to ada on server; an admin can show or cancel it by id"
+    );
+    assert_eq!(text(&refused.stderr).lines().next(), Some(expected.as_str()));
+    mesh.stop().await.unwrap();
+}

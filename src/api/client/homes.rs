@@ -2,7 +2,7 @@
 
 use futures::StreamExt as _;
 use futures::stream;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{Client, ClientError};
 use crate::api::{ApiError, Code, JobView, NodeView, messages};
@@ -155,16 +155,27 @@ impl Client {
         }
     }
 
-    /// Says whose job it is, if a job that was not found runs for another user.
+    /// Says whose job it is, if a job that was not found belongs to another user.
     async fn with_owner(&self, error: ApiError, text: &str) -> ApiError {
         let is_meant = |job: &JobView| {
             job.name == text || job.id.parse::<JobId>().is_ok_and(|id| id.is_meant_by(text))
         };
-        let jobs = if error.is(Code::NoSuchJob) { self.jobs(true).await.ok() } else { None };
-        let Some(JobView { id, owner, home, .. }) = jobs.into_iter().flatten().find(is_meant)
-        else {
+        if !error.is(Code::NoSuchJob) {
             return error;
-        };
+        }
+
+        let mut found = self.jobs(true).await.unwrap_or_default().into_iter().find(is_meant);
+        if found.is_none() {
+            // Only the queue of the mesh has the waiting jobs of other homes.
+            let visit = self.visit_jobs(None, |job| {
+                if is_meant(job) {
+                    found = Some(job.clone());
+                }
+            });
+            // Without the queue, the message is only less exact.
+            let _ = timeout(ANSWERS_WITHIN, Box::pin(visit)).await;
+        }
+        let Some(JobView { id, owner, home, .. }) = found else { return error };
         let nodes = self.nodes().await.unwrap_or_default();
         if !nodes.iter().any(|node| node.name == home && node.state.is_alive()) {
             let message =

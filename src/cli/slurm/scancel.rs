@@ -1,5 +1,6 @@
 //! `scancel`
 
+use std::collections::HashSet;
 use std::ffi::OsString;
 
 use futures::stream::{self, StreamExt as _};
@@ -11,8 +12,10 @@ use crate::api::client::Client;
 use crate::cli::cancel::cancel;
 use crate::cli::exit::{Exit, Failure};
 use crate::client::job::time_limit::warning;
+use crate::client::user;
 use crate::slurm::setup::Receivers;
 use crate::steps::messages::Request;
+use crate::warnings;
 
 pub(super) const OPTIONS: &str = "account:A= batch:b clusters:M= full:f jobname= me name:n= nodelist:w= \
     partition:p= quiet:Q signal:s= state:t= user:u= verbose:v";
@@ -47,6 +50,15 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
     let filter = Filter::new(&options, client).await?;
     let mut found = jobs::find(client, &ids, None).await?;
     found.retain(|job| filter.allows(job) && !job.state.is_ended());
+    if ids.is_empty() && options.list(&["user"]).iter().all(|name| *name == user::account()) {
+        // The filter compares names, and another user's account may have the same name.
+        let (own, missing) = user::unfinished_jobs(client).await?;
+        let own: HashSet<String> = own.into_iter().map(|job| job.id).collect();
+        found.retain(|job| own.contains(&job.id));
+        for why in missing {
+            warnings::warn(&format!("some jobs may not be cancelled: {why}"));
+        }
+    }
     let by_element =
         options.has("state") || options.has("nodelist") || signal.is_some_and(|it| it != KILL);
     let (split, mut whole): (Vec<_>, Vec<_>) = found.into_iter().partition(|job| {

@@ -51,11 +51,16 @@ const FILES_WITHIN: Duration = Duration::from_millis(300);
 pub(super) async fn list(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
-    Query(Parameters { all, .. }): Query<Parameters>,
+    Query(Parameters { all, own, .. }): Query<Parameters>,
 ) -> Result<Json<Vec<JobView>>, ApiError> {
-    let jobs = api.ask(|reply| Request::Jobs { all, reply }).await?;
-    let mut views = with_files(&api, &jobs).await;
+    let mut jobs = api.ask(|reply| Request::Jobs { all, reply }).await?;
     let user = peer.user_with_account().await;
+    if own {
+        let user = user.without_admin();
+        jobs.retain(|job| api.check(&user, access(job.task.job, &job.owner, job.realm)).is_ok());
+    }
+
+    let mut views = with_files(&api, &jobs).await;
     for (job, view) in jobs.iter().zip(&mut views) {
         match api.check(&user, access(job.task.job, &job.owner, job.realm)) {
             Ok(()) => views::add_private(job, view),

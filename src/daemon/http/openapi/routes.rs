@@ -60,7 +60,7 @@ fn mesh() -> Vec<Route> {
 
 fn jobs() -> Vec<Route> {
     vec![
-        get("/v1/jobs", "The jobs of this node").with::<bool>(&["all"]).lists::<JobView>(),
+        get("/v1/jobs", "The jobs of this node").with::<bool>(&["all", "own"]).lists::<JobView>(),
         post("/v1/jobs", "Submit a job, and attach to it unless it is detached")
             .with::<bool>(&["taken"])
             .with::<String>(&["directory"])
