@@ -24,6 +24,7 @@ use crate::clock;
 use crate::config::{Config, Options, Paths};
 use crate::daemon::start;
 use crate::model::compat::sentences::Sentence;
+use crate::model::shell_command::ShellCommand;
 use crate::model::time::{Duration, Instant};
 
 /// How long the daemon may take to answer, and all checks together with that. A busy machine needs
@@ -160,7 +161,9 @@ impl Machine {
         let sudo = if is_root && std::env::var_os("SUDO_USER").is_some() { "sudo " } else { "" };
         match usual.is_ok_and(|usual| usual.dir == self.config.paths.dir) {
             true => format!("{sudo}gpuvine"),
-            false => format!("{sudo}gpuvine --dir {}", self.config.paths.dir.display()),
+            false => {
+                format!("{sudo}{}", ShellCommand::new("gpuvine --dir").arg(&self.config.paths.dir))
+            }
         }
     }
 }

@@ -58,6 +58,8 @@ pub(crate) mod secret;
 pub mod service;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "the simulator has no streams"))]
 pub(crate) mod service_call;
+#[cfg(feature = "daemon")]
+pub(crate) mod shell_command;
 pub mod signed;
 pub mod stream;
 pub mod task;

@@ -36,6 +36,7 @@ use crate::model::grant::Refusal;
 use crate::model::id::JobId;
 use crate::model::report::Report;
 use crate::model::request::{Best, Need, UserLimit};
+use crate::model::shell_command::ShellCommand;
 use crate::model::task::Outcome;
 use crate::model::time::Duration;
 
@@ -190,8 +191,9 @@ fn present_reason(job: &JobSnapshot) -> Option<String> {
         }
         JobReason::NoMajority { nodes } if nodes.len() == 1 => format!(
             "{0} must come back first; if it is one of two servers and is off, an admin can run \
-             `gpuvine lost {0}`",
-            nodes[0].name
+             `{1}`",
+            nodes[0].name,
+            ShellCommand::new("gpuvine lost").arg(&nodes[0].name)
         ),
         JobReason::NoMajority { nodes } => format!(
             "{} must come back first: most nodes that store this job do not answer",

@@ -20,6 +20,7 @@ use super::{forward, services};
 use crate::api::Code;
 use crate::api::client::{Client, RESTARTS_WITHIN};
 use crate::api::services::ServiceView;
+use crate::model::shell_command::ShellCommand;
 use crate::proxy::models::Models;
 use crate::proxy::named::Named;
 use crate::proxy::pool::Pool;
@@ -180,7 +181,8 @@ fn check_running(
     printer: &Printer,
 ) -> Result<(), Failure> {
     let address = &running.connected.address;
-    let hint = format!("end it first: gpuvine connect --stop {}", args.words().join(" "));
+    let stop = ShellCommand::new("gpuvine connect --stop").args(args.words());
+    let hint = format!("end it first: {stop}");
     if running.options != args.options() {
         let told = format!("{address} is open with another --origin or --pass-key");
         return Err(Failure::usage(told).hint(hint));
@@ -218,10 +220,8 @@ fn audience(
         ));
     }
     if let Some(name) = service.filter(|service| !keys.open(service)).map(ServiceView::full_name) {
-        printer.message(&format!(
-            "none of your keys opens {name}: create one with `gpuvine services add-key NAME \
-             --service {name}`"
-        ));
+        let add = ShellCommand::new("gpuvine services add-key NAME --service").arg(&name);
+        printer.message(&format!("none of your keys opens {name}: create one with `{add}`"));
     }
     if !address.ip().is_loopback() {
         printer.message(

@@ -24,6 +24,7 @@ use crate::content::{Destination, Selection, Source};
 use crate::fs::lane::Lane;
 use crate::model::results::Wanted;
 use crate::model::results::literal;
+use crate::model::shell_command::ShellCommand;
 use crate::model::text::{escape_glob, printable};
 
 #[derive(Debug, clap::Args)]
@@ -156,7 +157,8 @@ async fn get(
             true => "files that a job has not changed are removed at its end",
             false => "paths are relative to the directory in which the job has started",
         };
-        return Err(Failure::from(error).hint(hint).hint(format!("see `gpuvine ls {job}`")));
+        let list = ShellCommand::new("gpuvine ls").arg(job);
+        return Err(Failure::from(error).hint(hint).hint(format!("see `{list}`")));
     }
     printer.message(&received(&receipt));
     Ok(left_out.is_empty())
@@ -212,9 +214,8 @@ async fn put(
     if from == Path::new("-") {
         let Some(name) = Path::new(to).file_name().filter(|_| !to.ends_with('/')) else {
             let told = "standard input has no name: write one";
-            return Err(
-                Failure::usage(told).hint(format!("for example: gpuvine cp - {job}:config.yaml"))
-            );
+            let example = ShellCommand::new("gpuvine cp -").arg(format!("{job}:config.yaml"));
+            return Err(Failure::usage(told).hint(format!("for example: {example}")));
         };
         let staging = Staging::new()?;
         let file = staging.0.join(name);

@@ -16,6 +16,7 @@ use super::{logs, run, stderr};
 use crate::api::client::Client;
 use crate::api::{Code, messages};
 use crate::model::access::{Command, INPUT_AHEAD, ToTask, ToUser};
+use crate::model::shell_command::ShellCommand;
 use crate::model::stream::{Frame, Output, ProtocolError};
 use crate::model::time::Duration;
 use crate::signals::Signals;
@@ -120,7 +121,8 @@ pub(super) async fn lost(home: &Client, job: &str, in_terminal: bool) -> Failure
         _ => {
             let told = format!("lost the connection to job {job}, which may still be running");
             let error = Failure::from(Code::Lost.error(told));
-            error.hint(format!("to connect again: gpuvine shell {job}"))
+            let shell = ShellCommand::new("gpuvine shell").arg(job);
+            error.hint(format!("to connect again: {shell}"))
         }
     }
 }
@@ -197,7 +199,8 @@ impl ShellArgs {
         let job = job.to_string_lossy().into_owned();
         if are_typed(matches) {
             let told = format!("job {job} is already running: options of new jobs do not apply");
-            return Err(Failure::usage(told).hint(format!("only: gpuvine shell {job}")));
+            let shell = ShellCommand::new("gpuvine shell").arg(job);
+            return Err(Failure::usage(told).hint(format!("only: {shell}")));
         }
         Ok(Some(job))
     }

@@ -28,6 +28,7 @@ use crate::model::id::JobId;
 use crate::model::order::Order as _;
 use crate::model::pipeline::SharedPath;
 use crate::model::results::Wanted;
+use crate::model::shell_command::ShellCommand;
 use crate::model::text::printable;
 use crate::runtime::task_of;
 
@@ -82,7 +83,8 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         (Err(failure), None) if failure.error.is(Code::NoFiles) && !pull.has_ended => {
             let error = Code::NoFiles
                 .error(format!("job {job} has not ended, so there is nothing to pull"));
-            let hint = format!("wait for it with `gpuvine wait {job}`, or use `gpuvine cp`");
+            let wait = ShellCommand::new("gpuvine wait").arg(&job);
+            let hint = format!("wait for it with `{wait}`, or use `gpuvine cp`");
             return Err(error.hint(hint).into());
         }
         (is_all, shared) => is_all? && shared != Some(false),
@@ -143,9 +145,11 @@ async fn own_files(text: &str, pull: &mut Pull<'_>) -> Result<bool, Failure> {
         pull.has_more = items.iter().any(|(_, item)| item.kind == DiskKind::Unnamed);
     }
     if pull.has_more {
-        let quote = |to: &Path| Some(format!(" --to {}", shlex::try_quote(to.to_str()?).ok()?));
-        let to = pull.to.and_then(quote).unwrap_or_default();
-        let how = format!("to get the files: gpuvine pull {job} --all{to}");
+        let mut again = ShellCommand::new("gpuvine pull").arg(&job).literal("--all");
+        if let Some(to) = pull.to {
+            again = again.literal("--to").arg(to);
+        }
+        let how = format!("to get the files: {again}");
         printer.message(&format!("the job has also written files outside of --out; {how}"));
     }
     Ok(is_all)

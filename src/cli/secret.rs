@@ -20,6 +20,7 @@ use crate::best_effort;
 use crate::client::job::notify;
 use crate::model::saved_text::decoded;
 use crate::model::secret::is_ours;
+use crate::model::shell_command::ShellCommand;
 
 /// Most bytes of all secrets, with their names. The record of a detached job may take 128 KiB.
 const BYTES_MAX: usize = 64 * 1024;
@@ -146,9 +147,10 @@ fn read(path: &Path) -> Result<OsString, Failure> {
     let file = File::open(path).map_err(fail)?;
     let mode = file.metadata().map_err(fail)?.mode() & 0o777;
     if mode & 0o077 != 0 {
+        let protect = ShellCommand::new("chmod 600").arg(path);
         let path = path.display();
         let told = Failure::usage(format!("others can read the secret {path} (mode {mode:o})"));
-        return Err(told.hint(format!("run `chmod 600 {path}`")));
+        return Err(told.hint(format!("run `{protect}`")));
     }
     let mut value = Vec::new();
     file.take(BYTES_MAX as u64).read_to_end(&mut value).map_err(fail)?;

@@ -17,6 +17,7 @@ use crate::client::job::JobOptions;
 use crate::client::progress::{Notice, TRY_AGAIN};
 use crate::client::service_data::left_data;
 use crate::model::results::DeliveryState;
+use crate::model::shell_command::ShellCommand;
 use crate::model::stream::Latest;
 use crate::model::text::{printable, shorten};
 use crate::model::time::Duration;
@@ -127,9 +128,8 @@ async fn choose_owner(
     let chosen = owners(client).await?.choose(name, &service.owner_id);
     chosen.map_err(|error| Failure::usage(format!("cannot remember your choice: {error}")))?;
     if all.iter().any(|it| it.name == name) {
-        printer.message(&format!(
-            "a running `gpuvine connect {name}` keeps its service until you restart it"
-        ));
+        let connect = ShellCommand::new("gpuvine connect").arg(name);
+        printer.message(&format!("a running `{connect}` keeps its service until you restart it"));
     }
     printer.value(&json!({ "name": name, "owner": owner }), |_| {
         format!("your requests for {} go to {owner}", printable(name))

@@ -1,7 +1,5 @@
 //! `gpuvine show`
 
-use std::borrow::Cow;
-
 use serde::Serialize;
 
 use super::exit::{Exit, Failure};
@@ -11,7 +9,8 @@ use super::usage;
 use crate::api::client::{Client, Edited};
 use crate::api::{AttemptView, JobView, Revision, messages};
 use crate::model::id::split_element;
-use crate::model::text::{is_printable, printable};
+use crate::model::shell_command::ShellCommand;
+use crate::model::text::printable;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  gpuvine show llama")]
@@ -56,13 +55,13 @@ fn text(Shown { job, revision, edited, gpu_use }: &Shown) -> Vec<String> {
         Some(_) => ("serve", state(job)),
         None => ("run", job.state.to_string()),
     };
-    let command = job.command_line.as_ref().map(|it| {
-        let words: Vec<_> = it.words.iter().map(|word| quoted(word)).collect();
-        match it.adopted {
+    let command = job.command_line.as_ref().map(|typed| {
+        let command = match typed.adopted {
             // The first word only separates the command from options.
-            Some(_) => line("command", &words.get(1..).unwrap_or_default().join(" ")),
-            None => line("command", &format!("gpuvine {verb} {}", words.join(" "))),
-        }
+            Some(_) => ShellCommand::default().args(typed.words.iter().skip(1)),
+            None => ShellCommand::new("gpuvine").arg(verb).args(&typed.words),
+        };
+        line("command", &command.to_string())
     });
     let adopted = job.command_line.as_ref().and_then(|it| it.adopted);
     let adopted =
@@ -108,27 +107,6 @@ fn text(Shown { job, revision, edited, gpu_use }: &Shown) -> Vec<String> {
     lines
 }
 
-/// A word as a shell reads it. `shlex` would also quote `=`.
-pub(super) fn quoted(word: &str) -> Cow<'_, str> {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_=.,:/@%+".contains(&byte);
-    match !word.is_empty() && word.bytes().all(is_plain) {
-        true => word.into(),
-        // Such as the lines of a script.
-        false if !is_printable(word) => {
-            let escaped = |letter: char| match letter {
-                '\'' | '\\' => format!("\\{letter}"),
-                '\n' => "\\n".into(),
-                '\t' => "\\t".into(),
-                letter if is_printable(letter.encode_utf8(&mut [0; 4])) => letter.into(),
-                letter => format!("\\U{:08x}", u32::from(letter)),
-            };
-            format!("$'{}'", word.chars().map(escaped).collect::<String>()).into()
-        }
-        // Fails only for NUL bytes, which no argument has.
-        false => shlex::try_quote(word).unwrap_or_else(|_| word.into()),
-    }
-}
-
 /// For example `, GPUs 1 (A100), 2 (A100)`.
 fn gpus(gpus: &[String]) -> String {
     match gpus {
@@ -172,17 +150,4 @@ fn changes(revision: &Revision) -> Vec<String> {
         lines.push("(the rest of these changes was not kept: they are too long)".into());
     }
     lines
-}
-
-#[cfg(test)]
-mod tests {
-    use super::quoted;
-
-    #[test]
-    fn words_are_shown_as_a_shell_reads_them() {
-        assert_eq!(quoted("--gpus=2"), "--gpus=2");
-        assert_eq!(quoted("it is"), "'it is'");
-        let script = "if x:\n\tprint('\u{1b}\\')";
-        assert_eq!(quoted(script), r"$'if x:\n\tprint(\'\U0000001b\\\')'");
-    }
 }

@@ -17,6 +17,7 @@ use std::str::FromStr;
 use super::exit::Failure;
 use crate::auth::{TICKET_TEXT_MAX, Ticket, TicketError};
 use crate::model::saved_text::decoded;
+use crate::model::shell_command::ShellCommand;
 
 /// Most bytes of a text with a ticket in it, such as a mail.
 const TEXT_MAX: usize = 4 * TICKET_TEXT_MAX;
@@ -122,9 +123,11 @@ fn open(path: &Path) -> Result<File, Failure> {
     let mode = about.mode() & 0o777;
     // Pipes such as `@/dev/fd/3` are private whatever their mode.
     if about.is_file() && mode & 0o077 != 0 {
+        let protect = ShellCommand::new("chmod 600").arg(path);
+        let join = ShellCommand::new("gpuvine up --join - <").arg(path);
         let path = path.display();
         return Err(Failure::usage(format!("others can read {path} (mode {mode:o})"))
-            .hint(format!("run `chmod 600 {path}`, or use `gpuvine up --join - < {path}`")));
+            .hint(format!("run `{protect}`, or use `{join}`")));
     }
     Ok(file)
 }

@@ -17,6 +17,7 @@ use crate::api::{ApiError, Code, NodeStatus, NodeView, messages};
 use crate::client::progress::size;
 use crate::client::progress::{Notice, TRY_AGAIN};
 use crate::model::order::Order as _;
+use crate::model::shell_command::ShellCommand;
 use crate::model::time::Duration;
 
 /// Bytes in one request. Another node has to answer it within 10 s.
@@ -134,7 +135,7 @@ fn chosen(mut nodes: Vec<NodeView>, names: &[String]) -> Result<Vec<NodeView>, F
     nodes.retain(|node| names.is_empty() || names.iter().any(|name| is_named(node, name)));
     if !is_admin && nodes.iter().any(|node| !node.me) {
         let told = "only an admin's machine can upgrade other nodes";
-        let hint = format!("for this node alone, add --node {own}");
+        let hint = format!("for this node alone, add {}", ShellCommand::new("--node").arg(own));
         return Err(Code::NotAllowed.error(told).hint(hint).into());
     }
     nodes.order_by_key(|node| (node.me, node.controller));

@@ -33,6 +33,7 @@ use crate::model::gang::NODES_MAX;
 use crate::model::gpu_spec::GpuSpec;
 use crate::model::memory_size;
 use crate::model::request::PRIORITY_MAX;
+use crate::model::shell_command::ShellCommand;
 use crate::model::task::Warning;
 use crate::model::time::WallTime;
 use crate::slurm::processes::Processes;
@@ -323,7 +324,8 @@ fn one_node(text: &str) -> Result<String, String> {
     match names.len() {
         1 => Ok(text.into()),
         _ => {
-            Err(format!("only one can be named; for any of them: --where '{}'", names.join(" | ")))
+            let option = ShellCommand::new("--where").arg(names.join(" | "));
+            Err(format!("only one can be named; for any of them: {option}"))
         }
     }
 }

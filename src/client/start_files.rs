@@ -18,6 +18,7 @@ use crate::model::files::is_in_or_at;
 use crate::model::id::JobId;
 use crate::model::order::Order as _;
 use crate::model::pipeline::SharedPath;
+use crate::model::shell_command::ShellCommand;
 use crate::model::text::{escape_glob, printable};
 use crate::model::time::WallTime;
 
@@ -222,10 +223,11 @@ impl StartFiles {
         let told = format!(
             "{name} keeps its data in {path} on {node}, and this version would start without that data"
         );
+        let option = ShellCommand::new("--out-shared").arg(&lost.path);
         Err(Error::usage(told)
             .hint(format!(
                 "to continue with it, update {name} from the machine that started it, in {root}, \
-                 with --out-shared {path} and options that fit {node}"
+                 with {option} and options that fit {node}"
             ))
             .hint(format!("to move it, first bring it there: gpuvine services stop {name}"))
             .hint("to start without it, add --fresh"))

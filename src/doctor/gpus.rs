@@ -13,6 +13,7 @@ use crate::model::card::is_amd;
 use crate::model::compat::reasons::Fault;
 use crate::model::id::NodeId;
 use crate::model::report::GpuHealth;
+use crate::model::shell_command::ShellCommand;
 use crate::model::time::Duration;
 use crate::runtime::environment::PATH;
 use crate::runtime::{GpuDriver, cdi, find_program};
@@ -247,6 +248,6 @@ fn set_mask(value: Option<&str>, machine: &Machine) -> String {
     let edit = line.map_or_else(|| "d".to_owned(), |line| format!("c {line}"));
     let gpuvine = machine.gpuvine();
     let sudo = if gpuvine.starts_with("sudo") { "sudo " } else { "" };
-    let file = file.display();
+    let file = ShellCommand::default().arg(file);
     format!("{sudo}sed -i '/^CUDA_VISIBLE_DEVICES/{edit}' {file} && {gpuvine} start --restart")
 }

@@ -14,6 +14,7 @@ use crate::daemon::explain_isolation;
 use crate::fs::space::Space;
 use crate::model::compat::reasons::Fault;
 use crate::model::compat::sentences::Sentence;
+use crate::model::shell_command::ShellCommand;
 use crate::runtime::environment::PATH;
 use crate::runtime::{ControlGroups, SupervisorPool, UV_MIN, find_program};
 
@@ -56,9 +57,10 @@ fn disk(dir: &Path, is_on_nfs: bool, space: Option<Space>, gpuvine: &str) -> Vec
                 format!("{name} is on NFS: other machines see it, and podman cannot store images");
             // Not /var/tmp: systemd deletes old files there, also keys.
             let local = "/var/lib/gpuvine-$USER";
+            let relocate = ShellCommand::new("sudo mv").arg(dir).literal(local);
             Finding::warning("state folder", why)
                 .fix(format!("{gpuvine} service uninstall --user; {gpuvine} leave"))
-                .fix(format!("sudo mv {name} {local}    # or another local disk"))
+                .fix(format!("{relocate}    # or another local disk"))
                 .fix(format!(
                     "echo 'export GPUVINE_DIR={local}' >> ~/.profile; . ~/.profile; gpuvine start"
                 ))
@@ -122,9 +124,9 @@ fn add_apparmor_profile() -> String {
     let (name, program) = (format!("gpuvine-{}", geteuid().as_raw()), program.display());
     let profile =
         format!("abi <abi/4.0>, profile {name} \"{program}\" flags=(unconfined) {{ userns, }}");
-    let profile = shlex::try_quote(&profile).unwrap_or_default();
+    let echo = ShellCommand::new("echo").arg(profile);
     let file = format!("/etc/apparmor.d/{name}");
-    format!("echo {profile} | sudo tee {file} && sudo apparmor_parser -r {file}")
+    format!("{echo} | sudo tee {file} && sudo apparmor_parser -r {file}")
 }
 
 /// A daemon of root needs the profile only for containers, which its tasks create without root.

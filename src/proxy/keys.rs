@@ -15,6 +15,7 @@ use rand::rngs::SysRng;
 use crate::api::services::ServiceView;
 use crate::api::{ApiError, Code};
 use crate::best_effort;
+use crate::model::shell_command::ShellCommand;
 
 const PREFIX: &str = "gv-";
 
@@ -53,10 +54,10 @@ pub(super) fn check_scope(scope: Option<&Scope>, service: &ServiceView) -> Resul
         return Ok(());
     }
     let name = service.full_name();
-    Err(Code::NotAllowed.error(format!(
-        "this key does not open {name}: its maker can create another with \
-         `gpuvine services add-key NAME --service {name}`"
-    )))
+    let add = ShellCommand::new("gpuvine services add-key NAME --service").arg(&name);
+    let message =
+        format!("this key does not open {name}: its maker can create another with `{add}`");
+    Err(Code::NotAllowed.error(message))
 }
 
 #[derive(Clone)]

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use crate::api::services::ServiceView;
 use crate::api::{ApiError, Code};
 use crate::best_effort;
+use crate::model::shell_command::ShellCommand;
 use crate::model::text::{printable, shorten};
 use crate::warnings;
 
@@ -110,9 +111,9 @@ fn changed(name: &str, before: &Record, offered: &ServiceView) -> ApiError {
         Record::Unreadable => "a user whose record cannot be read".into(),
     };
     let owner = &offered.owner;
-    let words = shlex::try_join([name.as_str(), owner.as_str()]).unwrap_or_default();
+    let choose = ShellCommand::new("gpuvine services choose").arg(&name).arg(owner);
     Code::AmbiguousService.error(format!(
         "you have used `{name}` of {before}, but only {owner} serves that name: to send your \
-         requests to {owner}, run `gpuvine services choose {words}`"
+         requests to {owner}, run `{choose}`"
     ))
 }

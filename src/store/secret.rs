@@ -13,6 +13,7 @@ use zeroize::Zeroizing;
 
 use super::StoreError;
 use crate::best_effort;
+use crate::model::shell_command::ShellCommand;
 
 const HEAD: &str = "gpuvine-secret-1 ";
 
@@ -49,8 +50,9 @@ pub fn read(path: &Path) -> Result<Option<Secret>, StoreError> {
         )));
     }
     if mode & 0o077 != 0 {
+        let protect = ShellCommand::new("chmod 600").arg(path);
         return Err(StoreError::Unusable(format!(
-            "other users can read {name} (mode {mode:o}): run `chmod 600 {name}`, and consider who \
+            "other users can read {name} (mode {mode:o}): run `{protect}`, and consider who \
              may have read it"
         )));
     }

@@ -42,6 +42,7 @@ mod floods;
 mod gangs;
 mod git;
 mod gpus;
+mod hints;
 mod inside;
 mod isolation;
 mod job_file;

@@ -7,12 +7,12 @@ use super::{Rerun, describe, not_submitted_here, options};
 use crate::api::{Code, JobView, SubmitAfter, messages};
 use crate::cli::exit::Failure;
 use crate::cli::run::{self, View};
-use crate::cli::show::quoted;
 use crate::cli::slurm::sbatch;
 use crate::client::history::elements::Elements;
 use crate::client::history::graph::find;
 use crate::client::history::{self, Submission, advice};
 use crate::client::job::{Job, JobOptions};
+use crate::model::shell_command::ShellCommand;
 use crate::model::text::shorten;
 
 /// Most command lines that a job can consist of.
@@ -180,7 +180,8 @@ impl Rerun<'_> {
             format!("variables in your shell differ from those of job {}: {names}", old.id)
         };
         if let Some(name) = needed.first() {
-            let hint = format!("restore {name}, or add -e {name} or -e {name}=VALUE");
+            let option = ShellCommand::new("-e").arg(name);
+            let hint = format!("restore {name}, or add {option} or {option}=VALUE");
             return Err(Failure::usage(told(&needed)).hint(hint));
         }
         if !others.is_empty() {
@@ -236,6 +237,6 @@ fn summary(old: &JobView, job: &Job, new: &Submission, has_moved: bool) -> Strin
         parts.push(format!("in {}", new.directory.display()));
     }
     let words = if job.typed.is_empty() { &job.options.command } else { &job.typed };
-    let words: Vec<_> = words.iter().map(|it| quoted(&it.to_string_lossy()).into_owned()).collect();
-    format!("{}; command: {}", parts.join(", "), shorten(words.join(" "), SHOWN_MAX))
+    let command = ShellCommand::default().args(words);
+    format!("{}; command: {}", parts.join(", "), shorten(command.to_string(), SHOWN_MAX))
 }

@@ -3,12 +3,12 @@
 use crate::api::{Explained, ExplainedNode};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Printer;
-use crate::cli::show::quoted;
+use crate::model::shell_command::ShellCommand;
 
 pub(in crate::cli) fn print(explained: &Explained, printer: &Printer) -> Result<Exit, Failure> {
-    let words: Vec<_> = explained.command_line.words.iter().map(|word| quoted(word)).collect();
     let verb = if explained.command_line.details.service.is_some() { "serve" } else { "run" };
-    printer.message(&format!("not submitted: gpuvine {verb} {}", words.join(" ")));
+    let command = ShellCommand::new("gpuvine").arg(verb).args(&explained.command_line.words);
+    printer.message(&format!("not submitted: {command}"));
     let starts = explained.nodes.iter().any(|node| node.chosen);
     if !starts {
         printer.message("the job could not start now");

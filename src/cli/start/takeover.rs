@@ -18,6 +18,7 @@ use crate::cli::output::Printer;
 use crate::client::progress::Notice;
 use crate::config::Options;
 use crate::config::Paths;
+use crate::model::shell_command::ShellCommand;
 use crate::spawn;
 
 /// Lets the user who has started the machine's daemon with sudo use it.
@@ -45,7 +46,8 @@ pub(super) async fn take_over(
 ) -> Result<Option<String>, Failure> {
     let name = from.display();
     if !rustix::process::geteuid().is_root() {
-        let hint = format!("run `sudo \"$(which gpuvine)\" start --from {name}`");
+        let start = ShellCommand::new(r#"sudo "$(which gpuvine)" start --from"#).arg(from);
+        let hint = format!("run `{start}`");
         return Err(Failure::usage("--from needs root").hint(hint));
     }
     let from = std::path::absolute(from)?;

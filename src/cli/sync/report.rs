@@ -1,18 +1,21 @@
 //! Tells the user what has become of their edits. While they watch, each problem is told once.
 
 use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
 
 use serde_json::json;
 use tokio::time::timeout;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Printer;
-use crate::cli::show::quoted;
 use crate::client::Error;
 use crate::client::edits::{Synced, Syncer};
 use crate::client::progress::size;
 use crate::client::task_files::files_of;
 use crate::model::edits::Skipped;
+use crate::model::shell_command::ShellCommand;
 use crate::model::text::printable_bytes;
 use crate::model::time::Duration;
 
@@ -87,7 +90,7 @@ impl<'a> Report<'a> {
         let before = std::mem::replace(&mut self.warned, synced.skipped.iter().map(key).collect());
         let new: Vec<_> = synced.skipped.iter().filter(|it| !before.contains(&key(*it))).collect();
         for (path, why) in new.iter().take(NAMED_MAX) {
-            self.printer.message(&warning(&printable_bytes(path), why, syncer, job));
+            self.printer.message(&warning(path, why, syncer, job));
         }
         if new.len() > NAMED_MAX {
             let more = new.len() - NAMED_MAX;
@@ -131,22 +134,27 @@ const fn reason(why: &Skipped) -> &'static str {
     }
 }
 
-fn warning(path: &str, why: &Skipped, syncer: &Syncer, job: &str) -> String {
+/// How the user names a file of the project in the current directory.
+fn local_path(inside: &Path, syncer: &Syncer) -> PathBuf {
+    let file = syncer.source.root.join(inside);
+    match file.strip_prefix(std::env::current_dir().unwrap_or_default()) {
+        Ok(below) => Path::new(".").join(below),
+        Err(_) => file,
+    }
+}
+
+fn warning(path: &[u8], why: &Skipped, syncer: &Syncer, job: &str) -> String {
+    let inside = Path::new(OsStr::from_bytes(path));
+    let path = printable_bytes(path);
     match why {
         Skipped::Conflict => {
-            let file = syncer.source.root.join(path);
-            let current = std::env::current_dir().unwrap_or_default();
-            let here = match file.strip_prefix(current) {
-                Ok(inside) => format!("./{}", inside.display()),
-                Err(_) => file.display().to_string(),
-            };
-            let depth = syncer.start().split(|it| *it == b'/').filter(|it| !it.is_empty()).count();
-            let there = format!("{job}:{}{path}", "../".repeat(depth));
+            let depth = Path::new(OsStr::from_bytes(syncer.start())).iter().count();
+            let mut in_job = OsString::from(format!("{job}:{}", "../".repeat(depth)));
+            in_job.push(inside);
+            let copy = ShellCommand::new("gpuvine cp").arg(local_path(inside, syncer)).arg(in_job);
             format!(
                 "{path} was not sent, because the job has changed it; to overwrite the job's \
-                 version: gpuvine cp {} {}",
-                quoted(&here),
-                quoted(&there)
+                 version: {copy}"
             )
         }
         Skipped::NotDeleted => format!("{path} was not deleted in the job, which has written it"),

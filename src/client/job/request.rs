@@ -13,6 +13,7 @@ use crate::model::compat::task::TaskOptions;
 use crate::model::compat::variables::is_never_inherited;
 use crate::model::filter::{Capability, Comparison, Filter, Text};
 use crate::model::machine_need::MachineNeed;
+use crate::model::shell_command::ShellCommand;
 use crate::model::task::Image;
 use crate::model::terms::GRACE_SECS;
 use crate::model::text::printable;
@@ -118,7 +119,8 @@ fn variable_of(variable: &OsStr) -> Result<(Vec<u8>, Vec<u8>), Error> {
             None => {
                 let name = variable.to_string_lossy().into_owned();
                 let told = Error::usage(format!("-e {name}: the variable is not set"));
-                return Err(told.hint(format!("give it a value: -e {name}=...")));
+                let option = ShellCommand::new("-e").arg(name);
+                return Err(told.hint(format!("give it a value: {option}=...")));
             }
         },
     };

@@ -14,6 +14,7 @@ use crate::content::hash;
 use crate::model::cbor;
 use crate::model::data::{ON_NODE, name_at, node_folder};
 use crate::model::files::FileHash;
+use crate::model::shell_command::ShellCommand;
 use crate::model::text::printable;
 
 /// A folder that a job reads.
@@ -132,7 +133,10 @@ fn find_one(
         });
     }
     let from = current.join(path).canonicalize().map_err(|error| match path.is_absolute() {
-        true => refuse(&error).hint(format!("if the nodes have it: --data {ON_NODE}{named}")),
+        true => {
+            let option = ShellCommand::new("--data").arg(format!("{ON_NODE}{}", path.display()));
+            refuse(&error).hint(format!("if the nodes have it: {option}"))
+        }
         false => refuse(&error),
     })?;
     let is_too_wide = |folder: &Path| {
@@ -144,8 +148,8 @@ fn find_one(
         let refused = refuse(&"not a directory").hint("files of your project are sent without it");
         return Err(refused.hint(match path.parent().filter(|it| !it.as_os_str().is_empty()) {
             Some(folder) if !from.parent().is_some_and(is_too_wide) => {
-                let folder = printable(&folder.to_string_lossy());
-                format!("to send another file, name its directory: --data {folder}")
+                let option = ShellCommand::new("--data").arg(folder);
+                format!("to send another file, name its directory: {option}")
             }
             _ => "to send another file, move it into a directory and name that".into(),
         }));

@@ -23,6 +23,7 @@ use crate::client::progress::{Notice, Progress, size};
 use crate::fs::space::Space;
 use crate::model::data::{DATA_MAX, HUB_OFFLINE, HubModel};
 use crate::model::pipeline::overlap;
+use crate::model::shell_command::ShellCommand;
 use crate::model::text::printable;
 
 const DATASETS_CACHE: &str = "HF_DATASETS_CACHE";
@@ -169,7 +170,8 @@ fn confirm(all: &[Listed], max: u64, progress: &dyn Progress) -> Result<(), Erro
         return Ok(());
     }
     let told = format!("not downloaded: {wish}, more than the limit of {}", size(max));
-    Err(Error::usage(told).hint(format!("if you want that, add --data {}", named.join(" --data "))))
+    let options = ShellCommand::default().args(named.into_iter().flat_map(|name| ["--data", name]));
+    Err(Error::usage(told).hint(format!("if you want that, add {options}")))
 }
 
 /// Users seldom want all GGUF models of a repository. A user at a terminal is asked before the
@@ -181,7 +183,7 @@ fn confirm_quantizations(listed: &Listed, progress: &dyn Progress) -> Result<(),
     let fact = format!("{} has {} models in GGUF files", repository.named(), choices.len());
 
     if snapshot.missing_bytes == 0 || !progress.can_ask() {
-        let example = repository.address_of(example);
+        let example = ShellCommand::default().arg(repository.address_of(example));
         progress.message(&format!("{fact}, and the job gets all; for one, write {example}"));
         return Ok(());
     }

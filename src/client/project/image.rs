@@ -22,6 +22,7 @@ use crate::client::job::JobOptions;
 use crate::client::progress::{Notice, Progress};
 use crate::clock;
 use crate::model::image::is_archive;
+use crate::model::shell_command::ShellCommand;
 use crate::model::task::IMAGE_FOLDER;
 use crate::model::text::printable;
 use crate::model::time::Duration;
@@ -101,9 +102,10 @@ fn export(named: &str, may_send: bool) -> Result<Source, Error> {
         return if name == named { Ok(otherwise) } else { Err(Error::usage(told)) };
     };
     if !may_send {
+        let option = ShellCommand::new("--image").arg(named);
         let named = printable(named);
         let told = Error::usage(format!("a project cannot send your image {named}"));
-        return Err(told.hint(format!("if you want that, add --image {named}")));
+        return Err(told.hint(format!("if you want that, add {option}")));
     }
     let cannot = |why: &dyn std::fmt::Display| {
         let told = format!("cannot export the image {}: {why}", printable(name));

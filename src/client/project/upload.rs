@@ -25,6 +25,7 @@ use crate::content::{Open, PrivateFolders, Serve, hash, opener};
 use crate::fs::lane::Lane;
 use crate::model::files::{Entry, FileHash, Manifest};
 use crate::model::order::Order as _;
+use crate::model::shell_command::ShellCommand;
 use crate::model::text::printable;
 use crate::spawn;
 
@@ -206,10 +207,11 @@ impl Upload<'_> {
             let cause = left_out.iter().find(|it| path.starts_with(&it.path));
             if let Some(LeftOut { path, why, .. }) = cause.filter(|it| !it.why.is_empty()) {
                 let is_folder = root.join(path).is_dir();
+                let option = ShellCommand::new("--data").arg(path);
                 let (word, path) = (printable(&word.to_string_lossy()), printable(path));
                 // A link that leads out of the project.
                 let advice = match (why.starts_with(LINK_TO), is_folder) {
-                    (true, true) => format!("`--data {path}` sends it"),
+                    (true, true) => format!("`{option}` sends it"),
                     (true, false) => "copy the file into the project".to_owned(),
                     (false, _) => format!("`!{path}` in .gpuvineignore sends it"),
                 };

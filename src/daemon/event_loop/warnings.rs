@@ -5,6 +5,7 @@ use crate::api::messages;
 use crate::clock;
 use crate::core::jobs::{JobRecord, JobSpec, replicas};
 use crate::model::id::NodeId;
+use crate::model::shell_command::ShellCommand;
 
 impl EventLoop {
     /// What the user of a new job with these holders has to know before closing a laptop.
@@ -31,8 +32,9 @@ impl EventLoop {
             && able.iter().filter(|report| report.stays_on()).count() > 1
         {
             let home = self.node.node_ref(holders[0], clock::now()).name;
+            let lost = ShellCommand::new("gpuvine lost").arg(&home);
             warnings.push(format!(
-                "if {home} crashes, the job starts again only after `gpuvine lost {home}`, because \
+                "if {home} crashes, the job starts again only after `{lost}`, because \
                  fewer than three nodes are always on"
             ));
         }

@@ -16,6 +16,7 @@ use super::work_folder::WorkFolder;
 use crate::fs::below::open_below;
 use crate::fs::stamp::UNFINISHED;
 use crate::model::files::{is_in_or_at, join};
+use crate::model::shell_command::ShellCommand;
 use crate::model::task::TaskId;
 use crate::model::text::{escape_glob, is_printable, printable_bytes};
 use crate::runtime::environment::team::HOST_FILE;
@@ -156,7 +157,7 @@ fn out_option(path: &[u8]) -> Option<String> {
     // Otherwise it would be taken for an option.
     let here = if path.starts_with('-') { "./" } else { "" };
     let pattern = format!("{here}{}", escape_glob(path.trim_end_matches('/')));
-    Some(format!("--out {}", shlex::try_quote(&pattern).ok()?))
+    Some(ShellCommand::new("--out").arg(pattern).to_string())
 }
 
 /// The folder that contains all of these paths: `.`, `..`, or one further up.

@@ -12,6 +12,7 @@ use super::address::Repository;
 use crate::client::Error;
 use crate::client::progress::size;
 use crate::model::files::is_path;
+use crate::model::shell_command::ShellCommand;
 
 const SCRIPT: &str = include_str!("fetch.py");
 
@@ -122,7 +123,8 @@ pub(super) fn refusal(
 ) -> Error {
     let mut error = repository.refuse(why);
     for (file, bytes) in choices.iter().take(CHOICES_MAX) {
-        error = error.hint(format!("--data {} ({})", repository.address_of(file), size(*bytes)));
+        let option = ShellCommand::new("--data").arg(repository.address_of(file));
+        error = error.hint(format!("{option} ({})", size(*bytes)));
     }
     match choices.len().saturating_sub(CHOICES_MAX) {
         0 => error,

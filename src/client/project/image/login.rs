@@ -14,6 +14,7 @@ use crate::api::NodeView;
 use crate::client::job::JobOptions;
 use crate::client::project::packages;
 use crate::model::image::{RegistryLogin, is_archive, qualified, registry_of};
+use crate::model::shell_command::ShellCommand;
 
 /// Docker's name for the login at Docker Hub.
 const DOCKER_HUB: &str = "https://index.docker.io/v1/";
@@ -61,7 +62,8 @@ pub(in crate::client) fn obstacle(
     nodes: &[NodeView],
 ) -> Option<String> {
     if job.named_by_project.contains(image) {
-        return Some(format!("only the project names the image; to send it, add --image {image}"));
+        let option = ShellCommand::new("--image").arg(image);
+        return Some(format!("only the project names the image; to send it, add {option}"));
     }
     let steering = Glob::new(STEERING_VARIABLES).map(|glob| glob.compile_matcher());
     let is_harmless =

@@ -12,6 +12,7 @@ use crate::client::project::Project;
 use crate::client::project::data::Data;
 use crate::model::data::DATA_MAX;
 use crate::model::files::Manifest;
+use crate::model::shell_command::ShellCommand;
 use crate::model::text::{escape_glob, printable};
 
 /// How the places of wheels in the project begin. Files with such names never travel.
@@ -68,10 +69,9 @@ pub(in crate::client) fn tell_neighbours(
     let folders = paths.filter_map(|it| Some(it.ancestors().find(|it| it.is_dir())?.to_owned()));
     for folder in folders.collect::<BTreeSet<_>>().iter().filter(|folder| has_packages(folder)) {
         let option = if project.root.starts_with(folder) { "--project" } else { "--data" };
-        let folder = folder.to_string_lossy();
-        let folder = shlex::try_quote(&folder).unwrap_or_default();
+        let option = ShellCommand::new(option).arg(folder);
         progress.message(&format!(
-            "{} needs a directory that is not sent; add {option} {folder}",
+            "{} needs a directory that is not sent; add {option}",
             list.display()
         ));
     }

@@ -20,6 +20,7 @@ use crate::daemon::watch::members_api;
 use crate::model::cbor;
 use crate::model::id::NodeId;
 use crate::model::report::{NodeState, Report};
+use crate::model::shell_command::ShellCommand;
 use crate::model::signed::Signed;
 use crate::model::time::Duration;
 use crate::spawn;
@@ -77,7 +78,8 @@ impl Api {
         let question = |reply| Request::Servers(AboutServers::Lost { node, was_cut_off, reply });
         let jobs = self.ask(question).await?;
         let is_up = || Code::NotLost.error(format!("{name} still answers"));
-        jobs.ok_or_else(|| is_up().hint(format!("to hand its jobs over: gpuvine drain {name}")))
+        let drain = ShellCommand::new("gpuvine drain").arg(&name);
+        jobs.ok_or_else(|| is_up().hint(format!("to hand its jobs over: {drain}")))
     }
 
     async fn lost_on(&self, peer: &Peer, server: NodeId, lost: &Lost) -> Result<usize, ApiError> {

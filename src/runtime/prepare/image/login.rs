@@ -6,6 +6,7 @@ use std::process::Output;
 
 use super::Container;
 use crate::model::image::{RegistryLogin, registry_of};
+use crate::model::shell_command::ShellCommand;
 use crate::runtime::prepare::PrepareError;
 
 /// What podman and Apptainer say if a registry wants a login, or another one.
@@ -53,9 +54,10 @@ impl Pull {
         }
         let registry = registry_of(&self.name);
         let why = if self.login.is_some() { "refuses your login" } else { "wants a login" };
+        let login = ShellCommand::new("login").arg(&registry);
         let told = format!(
             "{}Error: {registry} {why}, or has no such image: check its name, run \
-             `docker login {registry}` or `podman login {registry}`, and submit the job again\n",
+             `docker {login}` or `podman {login}`, and submit the job again\n",
             String::from_utf8_lossy(&output.stderr)
         );
         Err(PrepareError::printed(format!("get the image {}", self.name), &told))
