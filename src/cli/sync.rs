@@ -36,6 +36,10 @@ pub(crate) struct Args {
     /// Send this directory, even if the job was submitted from another one
     #[arg(long, value_name = "DIR")]
     project: Option<PathBuf>,
+    /// Send this file or directory, which an earlier version of .gitignore has ignored;
+    /// can be repeated
+    #[arg(long, value_name = "PATH")]
+    include: Vec<PathBuf>,
     /// Send at most this much at once, and leave out the largest files [default: 200MB]
     #[arg(long, value_name = "SIZE")]
     upload_max: Option<ByteSize>,
@@ -45,7 +49,7 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn run(
-    Args { job, watch, project, upload_max, background }: Args,
+    Args { job, watch, project, include, upload_max, background }: Args,
     globals: &Globals,
     client: &Client,
     printer: &Printer,
@@ -56,7 +60,10 @@ pub(super) async fn run(
         return following.during(&job, client, printer, job_ended(&job, globals, client)).await;
     }
     let (home, job) = client.until_answered(async |it| it.find(&job).await).await?;
-    let source = Source::find(&JobOptions { project, upload_max, ..JobOptions::default() })?;
+    let mut source = Source::find(&JobOptions { project, upload_max, ..JobOptions::default() })?;
+    for path in &include {
+        source.include(path)?;
+    }
     let (id, state) = (&job.id, messages::job_state(&job));
     if job.details.service.is_some() && job.array.is_some() {
         let told = format!("job {id} is a service, whose replicas keep their code");

@@ -5,7 +5,7 @@ mod task;
 mod watcher;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use tokio::time::timeout;
 
@@ -37,6 +37,8 @@ pub(crate) struct Source {
     pub(crate) is_chosen: bool,
     /// Most bytes that are sent at once.
     pub(crate) bytes_max: u64,
+    /// The paths in the project that are sent although a rule has ignored them before.
+    pub(crate) included: Vec<PathBuf>,
 }
 
 impl Source {
@@ -44,7 +46,25 @@ impl Source {
     pub(crate) fn find(options: &JobOptions) -> Result<Self, Error> {
         let project = Project::locate(options)?.ok_or_else(|| Error::usage(NO_PROJECT))?;
         let bytes_max = options.unconfirmed_bytes_max();
-        Ok(Self { root: project.root, is_chosen: options.project.is_some(), bytes_max })
+        let is_chosen = options.project.is_some();
+        Ok(Self { root: project.root, is_chosen, bytes_max, included: Vec::new() })
+    }
+
+    /// Adds a value of `--include`. If that is a link, the link itself is meant.
+    pub(crate) fn include(&mut self, named: &Path) -> Result<(), Error> {
+        let Some(inside) = self.path_inside(named) else {
+            let message = format!("--include {}: the project has no such path", named.display());
+            return Err(Error::usage(message));
+        };
+        self.included.push(inside);
+        Ok(())
+    }
+
+    fn path_inside(&self, named: &Path) -> Option<PathBuf> {
+        let path = std::path::absolute(named).ok()?;
+        path.symlink_metadata().ok()?;
+        let folder = path.parent()?.canonicalize().ok()?;
+        Some(folder.strip_prefix(&self.root).ok()?.join(path.file_name()?))
     }
 }
 
@@ -141,7 +161,7 @@ impl Syncer {
             let skipped = applied.skipped.into_iter();
             synced.skipped.extend(skipped.map(|(path, why)| (path.into_vec(), why)));
         }
-        synced.skipped.extend(project.held_back.into_iter().map(|it| (it, Skipped::WasIgnored)));
+        synced.skipped.extend(project.held_back);
         self.report(home, job).await;
         Ok(synced)
     }
@@ -182,14 +202,15 @@ impl Syncer {
 
     /// Reads the project on another thread. Returns it with the changes for each task.
     async fn scan(&mut self) -> Result<(Editable, Vec<Manifest>), Error> {
-        let (root, tasks) = (self.source.root.clone(), std::mem::take(&mut self.tasks));
+        let source = self.source.clone();
+        let tasks = std::mem::take(&mut self.tasks);
         let (memory, mut watcher) = (self.memory.take(), self.watcher.take());
         let began = clock::now();
         let scan = spawn::blocking(move || {
-            let mut memory = memory.unwrap_or_else(|| Memory::of(&root));
+            let mut memory = memory.unwrap_or_else(|| Memory::of(&source.root));
             let none = Task::default();
             let Task { state, common, .. } = tasks.first().unwrap_or(&none);
-            let read = Editable::read(root, state, common, &mut memory).map(|project| {
+            let read = Editable::read(&source, state, common, &mut memory).map(|project| {
                 if let Some(watcher) = &mut watcher {
                     watcher.watch(&project.folders, &project.left_out);
                 }

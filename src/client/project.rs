@@ -1,6 +1,7 @@
 //! The project that travels with a job: the folder that a user works in, as it is now.
 
 mod cache;
+mod copies;
 pub(super) mod data;
 pub(crate) mod direct;
 pub(super) mod editable;
@@ -9,6 +10,7 @@ mod hashes;
 pub(super) mod hub;
 pub(super) mod image;
 pub(crate) mod news;
+mod once_ignored;
 pub(super) mod packages;
 mod packs;
 pub(crate) mod revision;

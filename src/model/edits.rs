@@ -105,7 +105,7 @@ pub(crate) enum Skipped {
     TooLarge(u64),
     /// The file has changed on one of the two machines during the transfer.
     Changing,
-    /// A rule has ignored it while the client watched. Only the client says this.
+    /// A rule has ignored it before. Only the client says this.
     WasIgnored,
     /// The node could not write it.
     Failed(String),

@@ -8,6 +8,7 @@ use std::process::Stdio;
 use gpuvine::api::JobStatus;
 use serde_json::{Value, json};
 
+use crate::hints::{ODD_NAMES, pasted};
 use crate::live::mesh::Mesh;
 use crate::results::{gpuvine, project, read};
 use crate::support::{code, mesh, text};
@@ -319,7 +320,66 @@ async fn a_shell_follows_edits_but_gets_nothing_that_was_ignored() {
     desk.write(".gitignore", "other");
     desk.until("cat .gitignore", "other").await;
     assert_eq!(desk.exec("test -e .env || printf missing").await, "missing");
-    assert_eq!(desk.sync(&[]).await, json!([1, 0, []]));
+    assert_eq!(desk.sync(&[]).await, json!([0, 0, [[".env", "was_ignored"]]]));
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn what_was_ignored_at_the_submission_is_sent_only_by_name() {
+    let mut desk =
+        Desk::new(&[(".gitignore", ".env\nkeys/"), (".env", "1"), ("keys/a", "2")]).await;
+    desk.start(&[]).await;
+    desk.write(".gitignore", "");
+    desk.write(".env.save", "1");
+    let held = [".env", ".env.save", "keys"].map(|path| [path, "was_ignored"]);
+    assert_eq!(desk.sync(&[]).await, json!([1, 0, held]));
+    assert_eq!(desk.exec("cat .env* keys/a 2>/dev/null; true").await, "");
+
+    assert_eq!(desk.call(&["sync", &desk.job, "--include", "keys/a"]).await.0, 1);
+    assert_eq!(desk.call(&["sync", &desk.job, "--include", ".git/HEAD"]).await.0, 2);
+    let named = desk.sync(&["--include", ".env", "--include", "keys/"]).await;
+    assert_eq!(named, json!([2, 0, [held[1]]]));
+    desk.write(".env", "3");
+    assert_eq!(desk.sync(&[]).await, json!([1, 0, [held[1]]]));
+    assert_eq!(desk.exec("cat .env* keys/a").await, "32");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn the_advice_after_a_conflict_works_for_any_name() {
+    let mut desk = Desk::new(&ODD_NAMES.map(|name| (name, "first"))).await;
+    desk.start(&[]).await;
+    for name in ODD_NAMES {
+        desk.ok(&["exec", &desk.job, "--", "sh", "-c", r#"echo job >"$0""#, name]).await;
+        desk.write(name, "mine");
+
+        let (_, _, message) = desk.call(&["sync", &desk.job]).await;
+        let words = pasted(&message, "gpuvine cp", "\n");
+        desk.ok(&words.iter().skip(1).map(String::as_str).collect::<Vec<_>>()).await;
+        assert_eq!(desk.ok(&["exec", &desk.job, "--", "cat", name]).await, "mine");
+    }
+    desk.mesh.stop().await.unwrap();
+}
+
+/// Reading this file would take much longer than a test may.
+#[deadline::test]
+async fn a_huge_file_is_refused_before_it_is_read() {
+    let mut desk = Desk::new(&[("code", "1")]).await;
+    desk.start(&[]).await;
+    fs::File::create(desk.root.join("model.pt")).unwrap().set_len(900_000_000_000).unwrap();
+    assert_eq!(desk.sync(&[]).await, json!([0, 0, [["model.pt", "too_large"]]]));
+
+    for (option, expected) in [
+        (
+            "-G0",
+            "not sent: 900.0 GB is more than the limit of 200.0 MB: model.pt (900.0 GB), code (1 B)",
+        ),
+        ("--file=model.pt", "model.pt has more than 4 MiB: use a shorter file of options in TOML"),
+    ] {
+        let (code, _, message) = desk.call(&["run", option, "true"]).await;
+        assert_eq!(message.lines().next(), Some(format!("gpuvine: {expected}").as_str()));
+        assert_eq!(code, 2);
+    }
     desk.mesh.stop().await.unwrap();
 }
 

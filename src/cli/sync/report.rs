@@ -166,9 +166,9 @@ fn warning(path: &[u8], why: &Skipped, syncer: &Syncer, job: &str) -> String {
         ),
         Skipped::Changing => format!("{path} has changed while it was sent: run the command again"),
         Skipped::WasIgnored => {
-            format!(
-                "{path} was not sent, because it was ignored before; to send it: gpuvine sync {job}"
-            )
+            let sync = ShellCommand::new("gpuvine sync").arg(job).literal("--include");
+            let sync = sync.arg(local_path(inside, syncer));
+            format!("{path} was not sent, because it was ignored before; to send it: {sync}")
         }
         Skipped::Failed(why) => format!("cannot write {path} in the job: {why}"),
     }

@@ -8,48 +8,63 @@ use std::path::{Path, PathBuf};
 
 use serde_bytes::{ByteBuf, Bytes};
 
-use super::hashes::Hashes;
-use super::rules::{GIT, OWN};
+use super::hashes::{Hashes, UNASKED_READ_MAX};
+use super::once_ignored::OnceIgnored;
 use super::scan::{Earlier, Scan, What, scan};
 use crate::client::Error;
+use crate::client::edits::Source;
 use crate::content::PrivateFolders;
 use crate::content::edits::version_of;
-use crate::model::edits::{ProjectState, Version};
+use crate::model::edits::{ProjectState, Skipped, Version};
 use crate::model::files::{Entry, Kind, Manifest, ancestors, is_in_or_at, split};
 
 /// What one scan leaves for the next.
 pub(in crate::client) struct Memory {
     hashes: Hashes,
-    /// What a rule has ignored. It is not sent unasked when the rule goes, as it may with a
-    /// `git checkout`: it may be a secret.
-    ignored: BTreeSet<Vec<u8>>,
+    ignored: OnceIgnored,
 }
 
 impl Memory {
     pub(in crate::client) fn of(root: &Path) -> Self {
-        Self { hashes: Hashes::of(root), ignored: BTreeSet::new() }
+        Self { hashes: Hashes::of(root), ignored: OnceIgnored::default() }
     }
 
-    /// Removes from a scan what was ignored before, unless the job has it. Returns those paths.
-    fn hold_back(
-        &mut self,
-        root: &Path,
+    /// Removes from a scan what was ignored before, unless the job has it or the user names it.
+    /// Returns those paths.
+    fn hold_back_ignored(
+        &self,
+        source: &Source,
         scan: &mut Scan,
         common: &BTreeMap<ByteBuf, Version>,
-    ) -> BTreeSet<Vec<u8>> {
-        let mut held = std::mem::take(&mut self.ignored);
-        held.retain(|path| {
-            !common.contains_key(Bytes::new(path))
-                && scan.found.binary_search_by(|found| found.path.cmp(path)).is_ok()
+    ) -> BTreeMap<Vec<u8>, Skipped> {
+        let mut held = BTreeMap::new();
+        // A folder comes before its contents.
+        scan.found.retain(|found| {
+            let path = &found.path;
+            if ancestors(path).any(|above| held.contains_key(above)) {
+                return false;
+            }
+
+            if self.ignored.contains(path)
+                && !common.contains_key(Bytes::new(path))
+                && !source.included.iter().any(|named| path_of(path) == named)
+            {
+                held.insert(path.clone(), Skipped::WasIgnored);
+            }
+            !held.contains_key(path)
         });
-        if !held.is_empty() {
-            scan.found.retain(|found| !ancestors(&found.path).any(|path| held.contains(path)));
-        }
-        let ignored = scan.left_out.iter().filter(|it| it.why == GIT || it.why == OWN);
-        let paths = ignored.filter_map(|it| it.at.strip_prefix(root).ok());
-        self.ignored = paths.map(|it| it.as_os_str().as_bytes().to_vec()).collect();
-        self.ignored.extend(held.iter().cloned());
         held
+    }
+
+    /// Removes from a scan the files that would take long to read, only to be refused then.
+    fn hold_back_large(&self, source: &Source, scan: &mut Scan) -> Vec<(Vec<u8>, Skipped)> {
+        let bytes_max = source.bytes_max.max(UNASKED_READ_MAX);
+        let large = scan.found.extract_if(.., |found| {
+            found.stamp().is_some_and(|stamp| stamp.size > bytes_max) && !self.hashes.knows(found)
+        });
+        large
+            .filter_map(|found| Some((found.path.clone(), Skipped::TooLarge(found.stamp()?.size))))
+            .collect()
     }
 }
 
@@ -63,19 +78,20 @@ pub(in crate::client) struct Editable {
     pub(in crate::client) folders: BTreeSet<PathBuf>,
     /// What is in those folders, and is not sent.
     pub(in crate::client) left_out: BTreeSet<PathBuf>,
-    /// See [`Memory::ignored`].
-    pub(in crate::client) held_back: BTreeSet<Vec<u8>>,
+    /// What is not offered to the job although no rule leaves it out, and why.
+    pub(in crate::client) held_back: BTreeMap<Vec<u8>, Skipped>,
 }
 
 impl Editable {
     /// Scans a project with the rules of its first upload. What the node says in `state` can only
     /// leave more out. Blocks.
     pub(in crate::client) fn read(
-        root: PathBuf,
+        source: &Source,
         state: &ProjectState,
         common: &BTreeMap<ByteBuf, Version>,
         memory: &mut Memory,
     ) -> Result<Self, Error> {
+        let root = source.root.clone();
         let places: Vec<&Path> = state.places.iter().map(|place| path_of(place)).collect();
         let mut found = scan(&root, &places, None)?;
         // The folder may have been moved, or its disk unmounted.
@@ -83,7 +99,9 @@ impl Editable {
             let told = format!("{} has no files, so the job keeps its own", root.display());
             return Err(Error::usage(told));
         }
-        let held_back = memory.hold_back(&root, &mut found, common);
+        check_included(source, &found)?;
+        memory.ignored.update(&root, &found.left_out);
+        let mut held_back = memory.hold_back_ignored(source, &mut found, common);
         let results = Earlier::new(&state.results, path_of(&state.start), true, None);
         let mut folders = BTreeSet::from([root.clone()]);
         let mut left_out: BTreeSet<_> = found.left_out.iter().map(|it| it.at.clone()).collect();
@@ -97,6 +115,7 @@ impl Editable {
             }
             is_sent
         });
+        held_back.extend(memory.hold_back_large(source, &mut found));
         let private_folders = std::mem::take(&mut found.private_folders);
         let manifest = memory.hashes.manifest(&root, found)?;
         Ok(Self { root, manifest, results, private_folders, folders, left_out, held_back })
@@ -131,6 +150,18 @@ impl Editable {
             && !ancestors(path).any(|above| self.left_out.contains(&self.root.join(path_of(above))))
             && (is_gone() || ancestors(path).any(is_link))
     }
+}
+
+/// `--include` does not override a rule that still exists.
+fn check_included(source: &Source, scan: &Scan) -> Result<(), Error> {
+    for named in &source.included {
+        if let Some(cause) = scan.left_out.iter().find(|entry| named.starts_with(&entry.path)) {
+            let message = format!("--include {}: a rule still leaves it out", named.display());
+            let hint = format!("first add `!{}` to .gpuvineignore", cause.path);
+            return Err(Error::usage(message).hint(hint));
+        }
+    }
+    Ok(())
 }
 
 pub(in crate::client) fn path_of(bytes: &[u8]) -> &Path {

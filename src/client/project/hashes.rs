@@ -17,6 +17,10 @@ use crate::model::files::{Entry, FileHash, Kind, Manifest};
 /// Hashes are remembered only for projects with more bytes: others are read as fast.
 const REMEMBERED_MIN: u64 = 1024 * 1024;
 
+/// Most bytes that are read only to learn whether a transfer exceeds its limit. The other side may
+/// already have files that are new here.
+pub(super) const UNASKED_READ_MAX: u64 = 4_000_000_000;
+
 /// Names one version of a file: the hash of its path and its stamp.
 pub(super) type Version = [u8; 32];
 
@@ -71,6 +75,11 @@ pub(in crate::client) struct Hashes(Known);
 impl Hashes {
     pub(in crate::client) fn of(root: &Path) -> Self {
         Self(known(cache(root).as_deref()))
+    }
+
+    /// Whether a file need not be read.
+    pub(super) fn knows(&self, found: &Found) -> bool {
+        found.stamp().is_some_and(|stamp| self.0.contains_key(&version(&found.path, stamp)))
     }
 
     pub(super) fn manifest(&mut self, root: &Path, scan: Scan) -> Result<Manifest, Error> {

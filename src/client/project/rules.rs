@@ -1,5 +1,6 @@
 //! Decides which files of a project are left out: those that git ignores, and those that
-//! `.gpuvineignore` names. With `!`, that file brings others back.
+//! `.gpuvineignore` names. With `!`, that file brings others back. The backup of an ignored file is
+//! left out, too.
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -7,15 +8,20 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use ignore::Match;
 use ignore::gitignore::{Gitignore, gitconfig_excludes_path};
 
+use super::copies::originals_of;
 use crate::client::project::git::{GitError, GitFolders, git, ignore_file};
 use crate::fs::stamp::UNFINISHED;
 
 /// The names of the files with rules.
 pub(super) const OWN: &str = ignore_file::OWN;
 pub(super) const GIT: &str = ".gitignore";
+
+/// Picks the rules of one of these files.
+type RulesOfKind = fn(&Rules) -> Option<&Gitignore>;
+const OWN_RULES: RulesOfKind = |rules| rules.own.as_ref();
+const GIT_RULES: RulesOfKind = |rules| rules.git.as_ref();
 
 /// The rules that apply in one folder.
 #[derive(Debug)]
@@ -95,18 +101,34 @@ impl Rules {
         Rc::new(Self { own, git, only_tracked, tracked, above })
     }
 
+    /// Whether one kind of rules ignores a path. `None` if no rule names the path.
+    fn ignores(&self, kind: RulesOfKind, path: &Path, is_folder: bool) -> Option<bool> {
+        let all = std::iter::successors(Some(self), |rules| rules.above.as_deref());
+        let mut matches = all.filter_map(kind).map(|rules| rules.matched(path, is_folder));
+        matches.find(|found| !found.is_none()).map(|found| found.is_ignore())
+    }
+
     /// Whether a file or folder is sent.
     pub(super) fn decide(&self, path: &Path, is_folder: bool) -> Decision {
-        let decide = |rules: fn(&Self) -> Option<&Gitignore>| {
-            let all = std::iter::successors(Some(self), |rules| rules.above.as_deref());
-            let mut matches = all.filter_map(rules).map(|rules| rules.matched(path, is_folder));
-            match matches.find(|found| !found.is_none()) {
-                Some(Match::Ignore(_)) => Some(true),
-                Some(_) => Some(false),
-                None => None,
+        let decision = self.decide_by_name(path, is_folder);
+        if is_folder || decision != Decision::Send {
+            return decision;
+        }
+
+        for original in originals_of(path) {
+            if let ignored @ Decision::LeaveOut(GIT | OWN) = self.decide_by_name(&original, false)
+                && self.ignores(OWN_RULES, path, false).is_none()
+                && self.ignores(GIT_RULES, path, false).is_none()
+                && !self.tracked.has(path)
+            {
+                return ignored;
             }
-        };
-        match decide(|rules| rules.own.as_ref()) {
+        }
+        decision
+    }
+
+    fn decide_by_name(&self, path: &Path, is_folder: bool) -> Decision {
+        match self.ignores(OWN_RULES, path, is_folder) {
             Some(true) => return Decision::LeaveOut(OWN),
             Some(false) => return Decision::Send,
             None => {}
@@ -122,7 +144,7 @@ impl Rules {
             }
             _ => {}
         }
-        if !self.only_tracked && decide(|rules| rules.git.as_ref()) != Some(true) {
+        if !self.only_tracked && self.ignores(GIT_RULES, path, is_folder) != Some(true) {
             Decision::Send
         } else if self.tracked.has(path) {
             Decision::SendTracked

@@ -14,6 +14,8 @@ use data_encoding::BASE64;
 
 use self::offer::Way;
 use super::direct::Startup;
+use super::hashes::UNASKED_READ_MAX;
+use super::once_ignored::OnceIgnored;
 use super::{Chosen, LINK_TO, LeftOut, Project, Scan, Sources, is_summary, scan, unread};
 use crate::api::client::Client;
 use crate::api::{ApiError, Code, SubmitFiles};
@@ -87,6 +89,7 @@ impl Upload<'_> {
             let warning =
                 inherited.and_then(|it| it.add_to(&mut found, (&project.root, &places), earlier));
             let left_out = found.left_out.clone();
+            OnceIgnored::default().update(&project.root, &left_out);
             let results = found.results.clone();
             let mut upload = Upload { results: Some(&results), ..self };
             project.check_start(&left_out)?;
@@ -94,16 +97,18 @@ impl Upload<'_> {
                 self.tell(project, &Manifest::default(), &Way::Copied(Vec::new()), &left_out);
                 return Ok(Sent::default());
             }
-            if self.progress.can_ask() {
-                // It would take minutes to read all of them first.
-                let mut unread = unread(&project.root, &found, self.max);
-                unread.retain(|(path, _)| upload.counts(path));
-                if unread.iter().map(|(_, bytes)| bytes).sum::<u64>() > self.max {
-                    self.confirm(&unread)?;
-                    self.max = u64::MAX;
-                    upload.max = u64::MAX;
-                }
+
+            // It would take minutes to read all of them first.
+            let unread_max =
+                if self.progress.can_ask() { self.max } else { self.max.max(UNASKED_READ_MAX) };
+            let mut unread = unread(&project.root, &found, unread_max);
+            unread.retain(|(path, _)| upload.counts(path));
+            if unread.iter().map(|(_, bytes)| bytes).sum::<u64>() > unread_max {
+                self.confirm(&unread)?;
+                self.max = u64::MAX;
+                upload.max = u64::MAX;
             }
+
             let (hash, manifest, end) = upload.send_files(&project.root, found).await?;
             match end {
                 End::Done(way) => {
@@ -355,6 +360,7 @@ mod tests {
         let receipt = |sent: &[u32]| {
             let found = scan(root, &[], None).unwrap();
             let left_out = found.left_out.clone();
+            OnceIgnored::default().update(&project.root, &left_out);
             receipt(&hashed(root, found).unwrap(), &Way::Copied(sent.into()), &left_out, |_| 1)
                 .map(|it| it.text)
         };

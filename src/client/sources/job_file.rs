@@ -1,6 +1,8 @@
 //! Turns a job file into options. A value that an option cannot take is refused, not guessed.
 
 use std::ffi::OsString;
+use std::fs::File;
+use std::io::Read as _;
 use std::path::Path;
 
 use clap::builder::Resettable;
@@ -15,6 +17,9 @@ use crate::model::saved_text::plain;
 use crate::model::text::{printable, shorten};
 
 type Value<'a> = Spanned<DeValue<'a>>;
+
+/// Most bytes of a file with options.
+const BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// The keys whose values are paths.
 const PATHS: [&str; 7] = ["chdir", "data", "error", "out", "out-shared", "output", "project"];
@@ -65,8 +70,15 @@ fn find<'a>(known: &'a Command, key: &str) -> Option<&'a Arg> {
 /// The text of a file, as an editor may have saved it.
 pub(super) fn text_of(path: &Path) -> Result<String, Error> {
     let name = path.display();
-    let bytes = std::fs::read(path)
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut bytes))
         .map_err(|error| Error::usage(format!("cannot read {name}: {error}")))?;
+    if bytes.len() as u64 > BYTES_MAX {
+        let message = format!("{name} has more than 4 MiB: use a shorter file of options in TOML");
+        return Err(Error::usage(message));
+    }
+
     String::from_utf8(plain(&bytes))
         .map_err(|_| Error::usage(format!("{name} is not in UTF-8: save it in that encoding")))
 }

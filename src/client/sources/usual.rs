@@ -20,9 +20,6 @@ use crate::model::text::printable;
 const OWN: &str = "gpuvine.toml";
 const PYPROJECT: &str = "pyproject.toml";
 
-/// Most bytes of such a file.
-const BYTES_MAX: u64 = 4 * 1024 * 1024;
-
 /// Keys of job files that reach beyond the project, or are about one submission.
 const REFUSED: [&str; 16] = [
     "chdir",
@@ -120,19 +117,12 @@ struct ProjectFolder<'a> {
 impl ProjectFolder<'_> {
     fn read(&self, name: &str) -> Result<Option<Usual>, Error> {
         let path = self.shown.join(name);
-        let Some(size) = path.metadata().ok().filter(fs::Metadata::is_file).map(|it| it.len())
-        else {
+        if !path.is_file() {
             return Ok(None);
-        };
+        }
         // A mistake in another part of that file is for the installer to report.
         if name == PYPROJECT && !crate::client::project::packages::read(&path).contains("gpuvine") {
             return Ok(None);
-        }
-        if size > BYTES_MAX {
-            return Err(Error::usage(format!(
-                "{} has more than 4 MiB; shorten it",
-                path.display()
-            )));
         }
         let text = text_of(&path)?;
         let all = DeTable::parse(&text)

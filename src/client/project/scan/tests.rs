@@ -173,3 +173,20 @@ fn a_project_has_empty_places_for_data_and_the_data_all_of_its_files() {
     assert_eq!(left, ["data/other"]);
     assert_eq!(paths(&scan_data(&root.join("data/set")).unwrap()), [".gitignore", "a/x"]);
 }
+
+#[test]
+fn the_copies_of_an_ignored_file_are_left_out() {
+    let root = tempfile::tempdir().unwrap();
+    let root = root.path();
+    let of_env =
+        ["#.env#", ".env.save", ".env.save.1", ".env.swp", ".env~", ".env.~2~", ".env copy"];
+    let of_keys =
+        ["a/.keys.yaml.swo", "a/keys.yaml.orig", "a/.ipynb_checkpoints/keys-checkpoint.yaml"];
+    let sent = [".env.example", ".env.old", ".gitignore", ".gpuvineignore", "train.py.bak"];
+    for path in of_env.into_iter().chain(of_keys).chain(sent) {
+        write(root, &[(path, "")]);
+    }
+    write(root, &[(".gitignore", ".env"), (".gpuvineignore", "keys.yaml\n!.env.old")]);
+
+    assert_eq!(paths(&scan(root, &[], None).unwrap()), sent);
+}
