@@ -89,7 +89,12 @@ pub(crate) fn run(args: Args, printer: &Printer) -> Result<Exit, Failure> {
                 return Err(told.hint("give only its name: `gpuvine secret set NAME` asks for it"));
             }
             check_name(&name)?;
-            let Some(value) = ask(&name)? else { return Ok(Exit::Interrupted) };
+            let Some(mut value) = ask(&name)? else { return Ok(Exit::Interrupted) };
+            // A token that was copied from a page often has a space at one end.
+            if !value.contains(&b'\n') && value.trim_ascii() != value {
+                value = value.trim_ascii().to_vec();
+                printer.message("removed the spaces around the value");
+            }
             if name == notify::VARIABLE {
                 notify::url(&name, &String::from_utf8_lossy(&value))?;
             }

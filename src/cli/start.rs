@@ -264,6 +264,9 @@ fn keep_variables(paths: &Paths, printer: &Printer) -> Result<bool, Failure> {
             file.display()
         ));
     }
+    for mistake in environment::mistakes(paths) {
+        printer.message(&mistake);
+    }
     for name in environment::other_masks(paths) {
         let file = environment::file(paths);
         printer.message(&format!(

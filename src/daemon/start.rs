@@ -51,8 +51,8 @@ use super::watch::usage_copies;
 use super::{http, setup};
 use crate::best_effort;
 use crate::clock;
-use crate::config::Config;
 use crate::config::systemd;
+use crate::config::{Config, Options};
 use crate::core::executor::ledger;
 use crate::core::jobs;
 use crate::core::node::Input;
@@ -271,6 +271,20 @@ fn inviters(config: &Config, remembered: &[(NodeId, Peer)]) -> BTreeSet<NodeId> 
 /// # Errors
 /// If a name, a label, an address or the value of `--gpus` is not valid.
 pub fn check(config: &Config) -> Result<()> {
+    let Err(error) = check_values(config) else { return Ok(()) };
+    let message = format!("{error:#}");
+
+    // The message names an option, but the value may come from the file.
+    let without_options = Config::resolve(config.paths.clone(), Options::default());
+    let of_file = without_options.and_then(|config| check_values(&config));
+    if of_file.is_err_and(|error| format!("{error:#}") == message) {
+        let file = config.paths.dir.join("config.toml");
+        bail!("{}: {}", file.display(), message.trim_start_matches("--"));
+    }
+    Err(error)
+}
+
+fn check_values(config: &Config) -> Result<()> {
     if let Some(name) = config.name.as_ref().filter(|name| !text::is_name(name)) {
         bail!("--name {}: {}", text::printable(name), text::NAME_RULE);
     }
@@ -321,7 +335,21 @@ fn watch_gpus(launcher: Arc<Launcher>, config: &Config) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Options, Paths};
+    use crate::config::Paths;
+
+    #[test]
+    fn a_wrong_value_in_the_file_is_not_blamed_on_an_option() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("config.toml");
+        std::fs::write(&file, "name = 'gpu 7'").unwrap();
+        let paths = Paths { dir: folder.path().into(), ..Paths::default() };
+
+        let error = check(&Config::resolve(paths, Options::default()).unwrap()).unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            format!("{}: name gpu 7: {}", file.display(), text::NAME_RULE)
+        );
+    }
 
     /// Otherwise two nodes could look the same: `n1`, and `n1` with a zero-width space.
     #[test]
