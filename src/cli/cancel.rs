@@ -57,7 +57,8 @@ async fn own_jobs(
     client: &Client,
     printer: &Printer,
 ) -> Result<(Vec<JobView>, Vec<String>), ClientError> {
-    let (mut jobs, missing) = user::unfinished_jobs(client).await?;
+    let (mut jobs, missing) = user::jobs(client).await?;
+    jobs.retain(|job| !job.state.is_ended());
     let services = jobs.extract_if(.., |job| job.details.service.is_some());
     let services: BTreeSet<String> = services.map(|job| job.name).collect();
     if !services.is_empty() {

@@ -16,16 +16,14 @@ pub(crate) async fn owner(client: &Client) -> Result<String, ClientError> {
     Ok(me.and_then(|node| node.user).unwrap_or_else(account))
 }
 
-/// The user's unfinished jobs, and why some may be missing. An account with the same name on
+/// The user's jobs, and why some may be missing. An account with the same name on
 /// another machine is another user.
-pub(crate) async fn unfinished_jobs(
-    client: &Client,
-) -> Result<(Vec<JobView>, Vec<String>), ClientError> {
+pub(crate) async fn jobs(client: &Client) -> Result<(Vec<JobView>, Vec<String>), ClientError> {
     let (mut jobs, missing) = client.jobs_elsewhere().await?;
     jobs.extend(client.own_jobs().await?);
     keep_one_of_each(&mut jobs, |job| job);
 
     let owner = owner(client).await?;
-    jobs.retain(|job| job.owner == owner && !job.state.is_ended());
+    jobs.retain(|job| job.owner == owner);
     Ok((jobs, missing))
 }

@@ -9,7 +9,9 @@ use tokio::time::timeout;
 
 use crate::isolation::{each_kind, without_namespaces};
 use crate::support::witness::Witness;
-use crate::support::{Fifo, all_free, code, gpuvine, mesh, mesh_of_users, skipped, text};
+use crate::support::{
+    Fifo, all_free, call, code, gpuvine, mesh, mesh_of_users, program, skipped, text,
+};
 
 /// Ignores SIGTERM, and so does a process that has left its parent and its process group.
 const STUBBORN: &str = "trap '' TERM; (setsid sh -c 'while :; do sleep 0.1; done' &); \
@@ -221,9 +223,12 @@ async fn cancelling_all_jobs_spares_an_account_with_the_same_name_on_another_mac
     });
     handed_over.await.unwrap();
 
-    for line in [&["cancel", "--all", "--yes"][..], &["scancel", "--me"]] {
+    for line in [&["gpuvine", "cancel", "--all", "--yes"][..], &["scancel", "--me"]] {
         let own = server.output(&["submit", "--hold", "true"]).await.unwrap();
-        server.output(line).await.unwrap();
+        let mut command = tokio::process::Command::new(program().path);
+        command.arg0(line[0]).args(&line[1..]).env("GPUVINE_DIR", &server.dir);
+        assert_eq!(code(&call(&mut command, b"").await.unwrap()), 0, "{line:?}");
+
         let client = server.client();
         assert_eq!(client.job(own.trim()).await.unwrap().state, JobStatus::Cancelled, "{line:?}");
         assert_eq!(client.job(other.trim()).await.unwrap().state, JobStatus::Waiting, "{line:?}");

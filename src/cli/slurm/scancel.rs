@@ -7,8 +7,8 @@ use futures::stream::{self, StreamExt as _};
 
 use super::jobs::{self, Elements, Filter, Id};
 use super::{Options, fields, step};
-use crate::api::JobStatus;
 use crate::api::client::Client;
+use crate::api::{JobStatus, JobView, messages};
 use crate::cli::cancel::cancel;
 use crate::cli::exit::{Exit, Failure};
 use crate::client::job::time_limit::warning;
@@ -50,14 +50,9 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
     let filter = Filter::new(&options, client).await?;
     let mut found = jobs::find(client, &ids, None).await?;
     found.retain(|job| filter.allows(job) && !job.state.is_ended());
+    let mut exit = Exit::Done;
     if ids.is_empty() && options.list(&["user"]).iter().all(|name| *name == user::account()) {
-        // The filter compares names, and another user's account may have the same name.
-        let (own, missing) = user::unfinished_jobs(client).await?;
-        let own: HashSet<String> = own.into_iter().map(|job| job.id).collect();
-        found.retain(|job| own.contains(&job.id));
-        for why in missing {
-            warnings::warn(&format!("some jobs may not be cancelled: {why}"));
-        }
+        exit = keep_own(&mut found, client).await?;
     }
     let by_element =
         options.has("state") || options.has("nodelist") || signal.is_some_and(|it| it != KILL);
@@ -91,5 +86,24 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
     // All are tried, also after an error.
     let results: Vec<_> = cancelled.buffer_unordered(AT_ONCE).collect().await;
     results.into_iter().collect::<Result<(), Failure>>()?;
+    Ok(exit)
+}
+
+/// Leaves out the jobs of an account that has the user's name on another machine, and names them.
+async fn keep_own(jobs: &mut Vec<JobView>, client: &Client) -> Result<Exit, Failure> {
+    let (own, missing) = user::jobs(client).await?;
+    let own: HashSet<String> = own.into_iter().map(|job| job.id).collect();
+    let others = jobs.extract_if(.., |job| !own.contains(&job.id));
+    let numbers: Vec<String> = others.map(|job| job.number.to_string()).collect();
+    if numbers.is_empty() {
+        return Ok(Exit::Done);
+    }
+
+    let numbers = messages::list(numbers);
+    if !missing.is_empty() {
+        warnings::warn(&format!("not cancelled: {numbers}; {}", messages::list(missing)));
+        return Ok(Exit::Failed);
+    }
+    warnings::warn(&format!("not cancelled: {numbers}, from an account of another machine"));
     Ok(Exit::Done)
 }
