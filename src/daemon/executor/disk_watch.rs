@@ -89,10 +89,15 @@ struct Writer {
     sum: Written,
     tasks: Vec<MeasuredTask>,
     /// The home, the caches and the shared paths, which those tasks have in common.
-    shared: Vec<(Written, UserFolder)>,
+    shared: Vec<MeasuredFolder>,
+    last_end: Option<End>,
+}
+
+struct MeasuredFolder {
+    folder: UserFolder,
+    written: Written,
     /// The part of those files that no ended task can have written.
     after_last_end: Written,
-    last_end: Option<End>,
 }
 
 impl DiskGuard {
@@ -260,23 +265,30 @@ impl DiskGuard {
             let since = since.max((stopped.unwrap_or(0), 0));
             let since = since.max(folder.open_since().unwrap_or_default());
 
-            let mut own = Written::default();
+            let mut written = Written::default();
+            let mut after_last_end = Written::default();
             writer.last_end = self.shortage.lock().last_ends.get(&folder.user).copied();
             TaskFiles::changed_in(&folder.path, since, |file| {
-                count(file, &mut [&mut own, &mut writer.sum]);
+                count(file, &mut [&mut written, &mut writer.sum]);
                 if writer.last_end.is_none_or(|end| end.is_before_change_of(file)) {
-                    count(file, &mut [&mut writer.after_last_end]);
+                    count(file, &mut [&mut after_last_end]);
                 }
             });
-            writer.shared.push((own, folder));
+            writer.shared.push(MeasuredFolder { folder, written, after_last_end });
         }
         writers
     }
 
-    /// The task that has written most of the new `bytes` in a folder that the user's tasks share.
+    /// The task that has written most of the new files in a folder that the user's tasks share.
     /// `None` if that may be a task that has ended: only running processes say how much they have
     /// written.
-    fn writer_of_shared<'a>(&self, writer: &'a Writer, bytes: u64) -> Option<&'a MeasuredTask> {
+    fn writer_of_shared<'a>(
+        &self,
+        writer: &'a Writer,
+        shared: &MeasuredFolder,
+        margin: u64,
+    ) -> Option<&'a MeasuredTask> {
+        let notable_bytes = shared.written.last_minute.min(margin) / 16;
         let counted = writer.tasks.iter().map(|measured| {
             let task = measured.1.task;
             let in_all = self.files.write_calls(task);
@@ -284,7 +296,7 @@ impl DiskGuard {
             (in_all.saturating_sub(before.unwrap_or(0)), in_all, measured)
         });
         let (lately, _, busiest) = counted.max_by_key(|(lately, in_all, _)| (*lately, *in_all))?;
-        if lately >= bytes / 16 {
+        if lately >= notable_bytes {
             return Some(busiest);
         }
 
@@ -292,7 +304,7 @@ impl DiskGuard {
         let mut tasks = writer.tasks.iter().map(|(_, local)| local.task);
         let other_has_exited =
             tasks.any(|task| task != busiest.1.task && self.files.has_exited(task));
-        if !other_has_exited && writer.after_last_end.last_minute >= bytes / 16 {
+        if !other_has_exited && shared.after_last_end.last_minute >= notable_bytes {
             return Some(busiest);
         }
 
@@ -303,15 +315,18 @@ impl DiskGuard {
 
     /// Kills the task of a user that writes most. With a grace period it would fill the rest.
     fn stop(&self, writer: &Writer, mut why: String, margin: u64) {
-        let shared = writer.shared.iter().max_by_key(|(written, _)| written.last_minute);
-        let shared = shared
-            .filter(|it| writer.tasks.iter().all(|task| task.0.last_minute < it.0.last_minute));
+        let shared = writer.shared.iter().max_by_key(|shared| shared.written.last_minute);
+        let shared = shared.filter(|shared| {
+            writer.tasks.iter().all(|(own, _)| own.last_minute < shared.written.last_minute)
+        });
         let most = match shared {
-            Some((written, _)) => self.writer_of_shared(writer, written.last_minute.min(margin)),
+            Some(shared) => self.writer_of_shared(writer, shared, margin),
             None => writer.tasks.iter().max_by_key(|(written, _)| written.last_minute),
         };
         let Some((written, local)) = most.cloned() else { return };
-        if let Some(Ok(Some(live))) = shared.map(|it| SharedPathFolder::open(it.1.path.clone())) {
+        if let Some(Ok(Some(live))) =
+            shared.map(|shared| SharedPathFolder::open(shared.folder.path.clone()))
+        {
             why = format!("{why}; its files stay in the shared {}", printable(&live.shared.path));
         }
         tracing::warn!(task = %local.task, "{why}");
@@ -319,8 +334,8 @@ impl DiskGuard {
         self.shortage.lock().stopped_at.insert(local.keeping().user, gone_by);
         let is_first = local.ended_because.set(Outcome::failed(why.clone())).is_ok();
         local.keeping.lock().owed.has_filled_disk |= written.is_flood(margin);
-        let grown = shared.filter(|it| it.0.is_flood(margin)).map(|it| it.1.clone());
-        let grown = grown.zip(self.files.begun(local.task));
+        let grown = shared.filter(|shared| shared.written.is_flood(margin));
+        let grown = grown.map(|shared| shared.folder.clone()).zip(self.files.begun(local.task));
         let lane = self.lane.clone();
         spawn::task(async move {
             // Elements of an array have no reason of their own.
