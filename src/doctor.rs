@@ -154,6 +154,10 @@ impl Machine {
         join_all(running).await.concat()
     }
 
+    fn edit_settings(&self) -> ShellCommand {
+        ShellCommand::new("${EDITOR:-nano}").arg(self.config.paths.dir.join("config.toml"))
+    }
+
     /// `gpuvine` with the rights and the folder of this command, for a fix.
     fn gpuvine(&self) -> String {
         let is_root = rustix::process::geteuid().is_root();
@@ -200,8 +204,7 @@ fn daemon(machine: &Machine) -> Vec<Finding> {
     let Paths { dir, socket } = &machine.config.paths;
     let mut found = Vec::new();
     if let Some(why) = &machine.wrong_settings {
-        let edit = format!("${{EDITOR:-nano}} {}", dir.join("config.toml").display());
-        found.push(Finding::problem("settings", why).fix(edit));
+        found.push(Finding::problem("settings", why).fix(machine.edit_settings().to_string()));
     }
     let Some(Daemon { status, .. }) = &machine.daemon else {
         found.push(match crate::daemon::setup::is_member(&machine.config.paths) {

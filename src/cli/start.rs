@@ -33,11 +33,14 @@ use crate::config::{Options, Paths, SYSTEM_DIR, SYSTEM_SOCKET};
 use crate::daemon::setup;
 use crate::doctor::{Finding, shutdown};
 use crate::model::compat::sentences::Sentence;
-use crate::model::time::Duration;
+use crate::model::time::{Duration, Instant};
 use crate::store::atomic_file;
 
 /// How long the daemon may take to answer and to be admitted, and then to find its GPUs.
 const ADMITTED_WITHIN: Duration = Duration::from_secs(30);
+
+/// How long the start of a guest waits for a controller.
+const GUEST_WAITS: Duration = Duration::from_secs(5);
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -285,13 +288,14 @@ async fn wait(
     printer: &Printer,
 ) -> Result<Running, Failure> {
     let client = Client::new(&paths.socket);
-    let until = clock::now() + ADMITTED_WITHIN;
+    let began = clock::now();
+    let until = began + ADMITTED_WITHIN;
     let mut notice = Notice::new(printer, false);
     let mut lacks = "the daemon has not started".to_owned();
     let mut has_answered = false;
     while clock::now() < until {
         match tokio::try_join!(client.status(), client.nodes()) {
-            Ok((status, nodes)) if is_ready(&nodes, status.controller.is_some()) => {
+            Ok((status, nodes)) if is_ready(&nodes, status.controller.is_some(), began) => {
                 end_if_second(started.and_then(|started| started.child), &client).await;
                 let (Paths { dir, socket }, nodes) = (paths, status.members_alive);
                 let (node, name, mesh) = (status.node, status.name, status.mesh);
@@ -338,9 +342,10 @@ async fn end_if_second(child: Option<std::process::Child>, client: &Client) {
 }
 
 /// Whether this node is admitted, and knows a controller. A guest without a network has none.
-fn is_ready(nodes: &[NodeView], has_controller: bool) -> bool {
+fn is_ready(nodes: &[NodeView], has_controller: bool, began: Instant) -> bool {
     let Some(own) = nodes.iter().find(|node| node.me) else { return false };
-    own.seniority.is_some() && (has_controller || own.state == NodeStatus::Guest)
+    let is_offline_guest = own.state == NodeStatus::Guest && clock::now() >= began + GUEST_WAITS;
+    own.seniority.is_some() && (has_controller || is_offline_guest)
 }
 
 /// Why a daemon has ended: the last line of its log.

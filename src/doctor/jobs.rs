@@ -168,8 +168,7 @@ impl Jobs<'_> {
             let found = format!("{name}: a job has written and read its memory, and saw no other");
             return Finding::ok("jobs", found);
         };
-        let settings = self.machine.config.paths.dir.join("config.toml");
-        let edit = format!("${{EDITOR:-nano}} {}    # add: hide_gpus = false", settings.display());
+        let edit = format!("{}    # add: hide_gpus = false", self.machine.edit_settings());
         Finding::problem("jobs", why).fix(edit)
     }
 

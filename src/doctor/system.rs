@@ -210,12 +210,9 @@ pub(super) fn programs(machine: &Machine) -> Vec<Finding> {
     let mut only_here = only_here.filter_map(|name| find_program(name.as_ref(), &own));
     if let Some(file) = only_here.next().filter(|_| !wanted.is_empty()) {
         let folder = file.parent().unwrap_or(&file).display();
-        let settings = machine.config.paths.dir.join("config.toml");
         let finding = Finding::warning("PATH", format!("tasks do not find {}", file.display()));
         let line = format!("task_env = {{ PATH = \"{folder}:{of_tasks}\" }}");
-        found.push(
-            finding.fix(format!("${{EDITOR:-nano}} {}    # add: {line}", settings.display())),
-        );
+        found.push(finding.fix(format!("{}    # add: {line}", machine.edit_settings())));
     }
     found
 }

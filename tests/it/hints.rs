@@ -53,12 +53,17 @@ async fn a_hint_repeats_what_the_user_has_typed() {
 async fn a_project_cannot_put_a_command_into_a_hint() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let image = "lab.invalid/a;id$(id)";
-    let logins = r#"{"auths": {"lab.invalid": {"auth": "YTpi"}}}"#;
+    let logins = r#"{"credsStore": "lab"}"#;
     let root =
         project(&mesh, &[("gpuvine.toml", &format!("image = '{image}'")), ("logins", logins)]);
 
+    // As in Docker, the default helper needs no entry for the registry.
+    let helper = root.join("docker-credential-lab");
+    fs::write(&helper, "#!/bin/sh\necho '{\"Username\": \"a\", \"Secret\": \"b\"}'").unwrap();
+    fs::set_permissions(&helper, Permissions::from_mode(0o755)).unwrap();
+
     let mut explain = mesh.nodes[0].gpuvine(&["run", "--explain", "-G0", "true"]);
-    explain.current_dir(&root).env("REGISTRY_AUTH_FILE", root.join("logins"));
+    explain.current_dir(&root).env("PATH", &root).env("REGISTRY_AUTH_FILE", root.join("logins"));
     let message = text(&call(&mut explain, b"").await.unwrap().stderr);
     assert_eq!(pasted(&message, "add --image", "\n"), ["add", "--image", image]);
     mesh.stop().await.unwrap();

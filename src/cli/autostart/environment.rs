@@ -33,7 +33,17 @@ fn parse(line: &str) -> Option<(String, String)> {
     if !name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_') {
         return None;
     }
-    Some((name.to_owned(), shlex::split(value)?.join(" ")))
+
+    let parts = shlex::split(value)?;
+    // Only a shell can expand a value, or export several variables in one line.
+    if words.len() > 1 && (parts.len() > 1 || needs_expansion(value)) {
+        return None;
+    }
+    Some((name.to_owned(), parts.join(" ")))
+}
+
+fn needs_expansion(value: &str) -> bool {
+    !value.starts_with('\'') && (value.starts_with('~') || value.contains(['$', '`']))
 }
 
 fn line_for(name: &str, value: &str) -> String {
@@ -51,7 +61,7 @@ pub(in crate::cli) fn mistakes(paths: &Paths) -> Vec<String> {
     for (number, line) in (1_usize..).zip(text(paths).lines().map(str::trim)) {
         let mistake = match parse(line) {
             None if line.is_empty() || line.starts_with(['#', ';']) => continue,
-            None => "is ignored: write NAME=\"value\"",
+            None => "is ignored: write one NAME=\"value\", without $ or ~",
             Some((_, value)) if value.starts_with(['$', '~']) => {
                 "has a $ or ~, which is not expanded: write the value itself"
             }
@@ -115,18 +125,18 @@ mod tests {
     fn lines_from_a_shell_script_are_rewritten_or_named() {
         let folder = tempfile::tempdir().unwrap();
         let paths = Paths { dir: folder.path().into(), ..Paths::default() };
-        let typed = "# ours\nA=$B\nsetenv C 1\nexport D='x y'\nE=1 # why\n";
+        let typed = "# ours\nA=$B\nexport C=a:$C\nexport D='x y'\nE=1 # why\n";
         fs::write(file(&paths), typed).unwrap();
 
         keep(&paths).unwrap();
         let rewritten = text(&paths);
-        assert!(rewritten.starts_with("# ours\nA=$B\nsetenv C 1\n"), "{rewritten}");
+        assert!(rewritten.starts_with("# ours\nA=$B\nexport C=a:$C\n"), "{rewritten}");
         assert!(rewritten.contains("\nD=\"x y\"\nE=\"1\"\n"), "{rewritten}");
         assert_eq!(keep(&paths).unwrap(), [""; 0]);
 
         let expected = [
             "line 2 has a $ or ~, which is not expanded: write the value itself",
-            "line 3 is ignored: write NAME=\"value\"",
+            "line 3 is ignored: write one NAME=\"value\", without $ or ~",
         ];
         assert_eq!(
             mistakes(&paths),

@@ -51,7 +51,7 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
     let mut found = jobs::find(client, &ids, None).await?;
     found.retain(|job| filter.allows(job) && !job.state.is_ended());
     let mut exit = Exit::Done;
-    if ids.is_empty() && options.list(&["user"]).iter().all(|name| *name == user::account()) {
+    if ids.is_empty() && names_no_other_user(&options, client).await? {
         exit = keep_own(&mut found, client).await?;
     }
     let by_element =
@@ -89,6 +89,11 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
     Ok(exit)
 }
 
+async fn names_no_other_user(options: &Options, client: &Client) -> Result<bool, Failure> {
+    let own_names = [user::account(), user::owner(client).await?];
+    Ok(options.list(&["user"]).iter().all(|name| own_names.contains(name)))
+}
+
 /// Leaves out the jobs of an account that has the user's name on another machine, and names them.
 async fn keep_own(jobs: &mut Vec<JobView>, client: &Client) -> Result<Exit, Failure> {
     let (own, missing) = user::jobs(client).await?;
@@ -104,6 +109,8 @@ async fn keep_own(jobs: &mut Vec<JobView>, client: &Client) -> Result<Exit, Fail
         warnings::warn(&format!("not cancelled: {numbers}; {}", messages::list(missing)));
         return Ok(Exit::Failed);
     }
-    warnings::warn(&format!("not cancelled: {numbers}, from an account of another machine"));
+    warnings::warn(&format!(
+        "not cancelled: {numbers} of another machine; if they are yours, name them"
+    ));
     Ok(Exit::Done)
 }

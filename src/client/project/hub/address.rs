@@ -79,7 +79,7 @@ impl Repository {
             other if other.starts_with("refs/") => format!("@{other}"),
             other => format!("@{}", other.replace('/', "%2F")),
         };
-        printable(&format!("{SCHEME}{}{revision}/{file}", self.name))
+        format!("{SCHEME}{}{revision}/{file}", self.name)
     }
 
     fn is_same(&self, other: &Self) -> bool {

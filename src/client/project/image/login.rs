@@ -103,11 +103,19 @@ fn in_text(text: &str, image: &str) -> Result<Option<RegistryLogin>, String> {
         .map_err(|error| format!("line {} is not valid; log in again", error.line()))?;
     let stored = best_match(logins.auths, image);
     let helper = best_match(logins.cred_helpers, image).map(|(_, helper)| helper);
+    let is_listed = stored.is_some() || helper.is_some();
     let helper = helper.or(logins.creds_store);
     let (server, stored) = stored.unwrap_or_else(|| (registry_of(image), RegistryLogin::default()));
     let server = if server == "docker.io" { DOCKER_HUB } else { &server };
     let login = match helper.filter(|helper| !helper.is_empty()) {
-        Some(helper) => ask(&helper, server)?.unwrap_or(stored),
+        Some(helper) => match ask(&helper, server) {
+            // Most such images are public, and need no login.
+            Err(why) if !is_listed => {
+                tracing::debug!(why, "the default credential helper has not answered");
+                stored
+            }
+            answer => answer?.unwrap_or(stored),
+        },
         None => stored,
     };
     match login.auth.len() + login.identity_token.len() {
@@ -205,9 +213,8 @@ mod tests {
     }
 
     #[test]
-    fn the_default_helper_is_asked_without_an_entry_for_the_registry() {
-        let why = in_text(r#"{"credsStore": "gpuvine-missing"}"#, "lab.io/a").unwrap_err();
-        assert!(why.starts_with("cannot run docker-credential-gpuvine-missing: "), "{why}");
+    fn a_broken_default_helper_does_not_disturb_a_public_image() {
+        assert!(in_text(r#"{"credsStore": "gpuvine-missing"}"#, "ubuntu").unwrap().is_none());
     }
 
     #[test]
