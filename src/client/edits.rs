@@ -12,7 +12,9 @@ use tokio::time::timeout;
 use self::task::{Task, results_of};
 use self::watcher::Watcher;
 use super::Error;
+use super::history::Submission;
 use super::job::JobOptions;
+pub(crate) use super::project::editable::Source;
 use super::project::editable::{Editable, Memory, path_of};
 use super::project::{NO_PROJECT, Project};
 use super::task_files::TaskFiles;
@@ -22,24 +24,13 @@ use crate::content::edits::Returned;
 use crate::model::compat::features::Release;
 use crate::model::edits::Skipped;
 use crate::model::files::{Entry, Kind, Manifest};
+use crate::model::id::split_element;
 use crate::model::text::printable_bytes;
 use crate::model::time::{Duration, WallTime};
 use crate::{clock, spawn};
 
 /// How long the next edit may wait for the report of the last one.
 const REPORTED_WITHIN: Duration = Duration::from_secs(2);
-
-/// A project whose edits go to a job.
-#[derive(Clone, Debug)]
-pub(crate) struct Source {
-    pub(crate) root: PathBuf,
-    /// Whether the job may have been submitted from another directory.
-    pub(crate) is_chosen: bool,
-    /// Most bytes that are sent at once.
-    pub(crate) bytes_max: u64,
-    /// The paths in the project that are sent although a rule has ignored them before.
-    pub(crate) included: Vec<PathBuf>,
-}
 
 impl Source {
     /// The project that a job with these options would get.
@@ -146,7 +137,7 @@ impl Syncer {
             task.refresh(files).await?;
         }
         self.check_project(job)?;
-        let (project, mut changes) = self.scan().await?;
+        let (project, mut changes) = self.scan(&job.id).await?;
         self.leave_out_results(&mut changes, &files).await?;
         let mut synced = Synced::default();
         for ((task, files), changes) in self.tasks.iter_mut().zip(&files).zip(changes) {
@@ -201,13 +192,17 @@ impl Syncer {
     }
 
     /// Reads the project on another thread. Returns it with the changes for each task.
-    async fn scan(&mut self) -> Result<(Editable, Vec<Manifest>), Error> {
+    async fn scan(&mut self, job: &str) -> Result<(Editable, Vec<Manifest>), Error> {
         let source = self.source.clone();
         let tasks = std::mem::take(&mut self.tasks);
         let (memory, mut watcher) = (self.memory.take(), self.watcher.take());
+        let whole_job = split_element(job).map_or(job, |(array, _)| array).to_owned();
         let began = clock::now();
         let scan = spawn::blocking(move || {
-            let mut memory = memory.unwrap_or_else(|| Memory::of(&source.root));
+            let mut memory = memory.unwrap_or_else(|| {
+                let submission = Submission::read(&whole_job).unwrap_or_default();
+                Memory::of(&source.root, &submission.rule_files)
+            });
             let none = Task::default();
             let Task { state, common, .. } = tasks.first().unwrap_or(&none);
             let read = Editable::read(&source, state, common, &mut memory).map(|project| {

@@ -66,6 +66,8 @@ pub(crate) struct Submission {
     /// When it was submitted, by the clock that gives files their times.
     pub(crate) at: WallTime,
     pub(crate) code: code::Fingerprint,
+    /// The path and the text of each `.gitignore` and `.gpuvineignore`, for `gpuvine sync`.
+    pub(crate) rule_files: Vec<(OsString, String)>,
     /// The id of the job that this one repeats.
     pub(crate) repeats: Option<String>,
     /// Set if the job repeats only some elements of an array.

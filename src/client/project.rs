@@ -24,6 +24,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 pub(super) use self::hashes::{hashed, unread};
+pub(super) use self::once_ignored::rule_files;
 pub(super) use self::scan::{
     Chosen, Earlier, Inherited, LINK_TO, LeftOut, RESULTS_MAX, Scan, only_file, only_places, scan,
     scan_data,

@@ -330,6 +330,9 @@ impl Sender<'_> {
         let sent = Upload { startup: startup.as_ref(), ..upload }.send_all(&mut submit).await?;
         let startup = startup.filter(Startup::is_used);
         self.note_code(submission.as_deref_mut(), &sent, &command);
+        if let Some((submission, project)) = submission.as_mut().zip(project) {
+            submission.rule_files = project::rule_files(&project.root, &sent.manifest);
+        }
         if let Some((results, earlier)) = results.as_mut().zip(start.earlier()) {
             let chosen = project.map(|_| &sent.results);
             results::note_earlier(results, earlier, chosen, upload);

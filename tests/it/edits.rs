@@ -326,16 +326,16 @@ async fn a_shell_follows_edits_but_gets_nothing_that_was_ignored() {
 
 #[deadline::test]
 async fn what_was_ignored_at_the_submission_is_sent_only_by_name() {
-    let mut desk =
-        Desk::new(&[(".gitignore", ".env\nkeys/"), (".env", "1"), ("keys/a", "2")]).await;
+    let mut desk = Desk::new(&[(".gitignore", ".env\nkeys/"), ("keys/a", "2")]).await;
     desk.start(&[]).await;
+    desk.write(".env", "1");
     desk.write(".gitignore", "");
     desk.write(".env.save", "1");
     let held = [".env", ".env.save", "keys"].map(|path| [path, "was_ignored"]);
     assert_eq!(desk.sync(&[]).await, json!([1, 0, held]));
     assert_eq!(desk.exec("cat .env* keys/a 2>/dev/null; true").await, "");
 
-    assert_eq!(desk.call(&["sync", &desk.job, "--include", "keys/a"]).await.0, 1);
+    assert_eq!(desk.call(&["sync", &desk.job, "--include", "keys/a"]).await.0, 2);
     assert_eq!(desk.call(&["sync", &desk.job, "--include", ".git/HEAD"]).await.0, 2);
     let named = desk.sync(&["--include", ".env", "--include", "keys/"]).await;
     assert_eq!(named, json!([2, 0, [held[1]]]));

@@ -1,7 +1,7 @@
 //! Lists the files of a project whose edits a running job gets.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -12,11 +12,22 @@ use super::hashes::{Hashes, UNASKED_READ_MAX};
 use super::once_ignored::OnceIgnored;
 use super::scan::{Earlier, Scan, What, scan};
 use crate::client::Error;
-use crate::client::edits::Source;
 use crate::content::PrivateFolders;
 use crate::content::edits::version_of;
 use crate::model::edits::{ProjectState, Skipped, Version};
 use crate::model::files::{Entry, Kind, Manifest, ancestors, is_in_or_at, split};
+
+/// A project whose edits go to a job.
+#[derive(Clone, Debug)]
+pub(crate) struct Source {
+    pub(crate) root: PathBuf,
+    /// Whether the job may have been submitted from another directory.
+    pub(crate) is_chosen: bool,
+    /// Most bytes that are sent at once.
+    pub(crate) bytes_max: u64,
+    /// The paths in the project that are sent although a rule has ignored them before.
+    pub(crate) included: Vec<PathBuf>,
+}
 
 /// What one scan leaves for the next.
 pub(in crate::client) struct Memory {
@@ -25,8 +36,8 @@ pub(in crate::client) struct Memory {
 }
 
 impl Memory {
-    pub(in crate::client) fn of(root: &Path) -> Self {
-        Self { hashes: Hashes::of(root), ignored: OnceIgnored::default() }
+    pub(in crate::client) fn of(root: &Path, rule_files: &[(OsString, String)]) -> Self {
+        Self { hashes: Hashes::of(root), ignored: OnceIgnored::with_rules(root, rule_files) }
     }
 
     /// Removes from a scan what was ignored before, unless the job has it or the user names it.
@@ -38,20 +49,17 @@ impl Memory {
         common: &BTreeMap<ByteBuf, Version>,
     ) -> BTreeMap<Vec<u8>, Skipped> {
         let mut held = BTreeMap::new();
-        // A folder comes before its contents.
         scan.found.retain(|found| {
-            let path = &found.path;
-            if ancestors(path).any(|above| held.contains_key(above)) {
-                return false;
-            }
-
-            if self.ignored.contains(path)
-                && !common.contains_key(Bytes::new(path))
-                && !source.included.iter().any(|named| path_of(path) == named)
-            {
-                held.insert(path.clone(), Skipped::WasIgnored);
-            }
-            !held.contains_key(path)
+            let new =
+                ancestors(&found.path).take_while(|path| !common.contains_key(Bytes::new(path)));
+            let ignored = new.filter(|path| {
+                let is_folder = *path != found.path || found.what == What::Folder;
+                self.ignored.contains(&source.root, path_of(path), is_folder)
+                    && !source.included.iter().any(|named| path_of(path) == named)
+            });
+            let Some(topmost) = ignored.last() else { return true };
+            held.insert(topmost.to_vec(), Skipped::WasIgnored);
+            false
         });
         held
     }
@@ -99,9 +107,7 @@ impl Editable {
             let told = format!("{} has no files, so the job keeps its own", root.display());
             return Err(Error::usage(told));
         }
-        check_included(source, &found)?;
         memory.ignored.update(&root, &found.left_out);
-        let mut held_back = memory.hold_back_ignored(source, &mut found, common);
         let results = Earlier::new(&state.results, path_of(&state.start), true, None);
         let mut folders = BTreeSet::from([root.clone()]);
         let mut left_out: BTreeSet<_> = found.left_out.iter().map(|it| it.at.clone()).collect();
@@ -115,6 +121,9 @@ impl Editable {
             }
             is_sent
         });
+
+        let mut held_back = memory.hold_back_ignored(source, &mut found, common);
+        check_included(source, &found, &held_back)?;
         held_back.extend(memory.hold_back_large(source, &mut found));
         let private_folders = std::mem::take(&mut found.private_folders);
         let manifest = memory.hashes.manifest(&root, found)?;
@@ -152,13 +161,21 @@ impl Editable {
     }
 }
 
-/// `--include` does not override a rule that still exists.
-fn check_included(source: &Source, scan: &Scan) -> Result<(), Error> {
+/// `--include` neither overrides a rule that still exists, nor sends a part of an ignored folder.
+fn check_included(
+    source: &Source,
+    scan: &Scan,
+    held_back: &BTreeMap<Vec<u8>, Skipped>,
+) -> Result<(), Error> {
     for named in &source.included {
         if let Some(cause) = scan.left_out.iter().find(|entry| named.starts_with(&entry.path)) {
             let message = format!("--include {}: a rule still leaves it out", named.display());
             let hint = format!("first add `!{}` to .gpuvineignore", cause.path);
             return Err(Error::usage(message).hint(hint));
+        }
+        if ancestors(named.as_os_str().as_bytes()).any(|above| held_back.contains_key(above)) {
+            let message = format!("--include {}: its whole directory was ignored", named.display());
+            return Err(Error::usage(message).hint("name the directory, or use `gpuvine cp`"));
         }
     }
     Ok(())

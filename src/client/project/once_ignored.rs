@@ -4,41 +4,73 @@
 //! processes append to the list of a project. Each path in it stands between two NUL bytes, so an
 //! unfinished write spoils no later path.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use ignore::gitignore::Gitignore;
+
 use super::copies::originals_of;
-use super::editable::path_of;
+use super::git::ignore_file;
 use super::rules::{GIT, OWN};
 use super::scan::LeftOut;
 use crate::best_effort;
 use crate::client::state_home;
 use crate::content::hash;
+use crate::model::files::Manifest;
+use crate::model::order::Order as _;
 
 /// If more paths than this are listed but not ignored at present, the deleted ones are forgotten.
 const FORMER_MAX: usize = 10_000;
 
-/// The paths, relative to the project.
 #[derive(Default)]
-pub(super) struct OnceIgnored(BTreeSet<Vec<u8>>);
+pub(super) struct OnceIgnored {
+    /// Relative to the project.
+    paths: BTreeSet<Vec<u8>>,
+    /// The rules of a job's submission, which also cover later files. The first match decides.
+    rules: Vec<Gitignore>,
+}
+
+/// The paths and texts of the files with rules that a job gets, in the order in which they apply.
+pub(in crate::client) fn rule_files(root: &Path, sent: &Manifest) -> Vec<(OsString, String)> {
+    let paths = sent.entries.iter().map(|entry| Path::new(OsStr::from_bytes(&entry.path)));
+    let mut files: Vec<_> =
+        paths.filter(|path| path.ends_with(OWN) || path.ends_with(GIT)).collect();
+    files.order_by_key(|file| (file.ends_with(GIT), Reverse(file.iter().count())));
+
+    let files = files.into_iter();
+    files
+        .filter_map(|file| Some((file.into(), ignore_file::text_of(&root.join(file)).ok()?)))
+        .collect()
+}
 
 impl OnceIgnored {
+    /// `files` come from [`rule_files`].
+    pub(super) fn with_rules(root: &Path, files: &[(OsString, String)]) -> Self {
+        let rules = files.iter().filter_map(|(file, text)| {
+            let file = root.join(file);
+            ignore_file::parse(file.parent()?, &file, text).ok()
+        });
+        Self { paths: BTreeSet::new(), rules: rules.collect() }
+    }
+
     /// Adds the stored paths and those that a scan has left out, and stores the new ones. Blocks.
     pub(super) fn update(&mut self, root: &Path, left_out: &[LeftOut]) {
         let file = folder().join(hash(root.as_os_str().as_bytes()).to_string());
         let stored = fs::read(&file).unwrap_or_default();
         let stored = stored.split(|byte| *byte == 0).filter(|path| !path.is_empty());
-        self.0.extend(stored.map(<[u8]>::to_vec));
+        self.paths.extend(stored.map(<[u8]>::to_vec));
 
         let ignored = left_out.iter().filter(|entry| entry.why == GIT || entry.why == OWN);
         let mut new = Vec::new();
         for path in ignored.filter_map(|entry| entry.at.strip_prefix(root).ok()) {
             let path = path.as_os_str().as_bytes().to_vec();
-            if self.0.insert(path.clone()) {
+            if self.paths.insert(path.clone()) {
                 new.push(path);
             }
         }
@@ -46,10 +78,10 @@ impl OnceIgnored {
             return;
         }
 
-        let written = if self.0.len() > left_out.len() + FORMER_MAX {
-            self.0.retain(|path| root.join(path_of(path)).symlink_metadata().is_ok());
+        let written = if self.paths.len() > left_out.len() + FORMER_MAX {
+            self.paths.retain(|path| root.join(OsStr::from_bytes(path)).symlink_metadata().is_ok());
             let shorter = file.with_extension(std::process::id().to_string());
-            append(&shorter, self.0.iter()).and_then(|()| fs::rename(&shorter, &file))
+            append(&shorter, self.paths.iter()).and_then(|()| fs::rename(&shorter, &file))
         } else {
             append(&file, new.iter())
         };
@@ -57,10 +89,21 @@ impl OnceIgnored {
     }
 
     /// Whether a rule has ignored this path, or a file of which it is a copy.
-    pub(super) fn contains(&self, path: &[u8]) -> bool {
-        let originals = originals_of(path_of(path));
-        self.0.contains(path)
-            || originals.iter().any(|original| self.0.contains(original.as_os_str().as_bytes()))
+    pub(super) fn contains(&self, root: &Path, path: &Path, is_folder: bool) -> bool {
+        if self.names(root, path, is_folder) {
+            return true;
+        }
+        !is_folder && originals_of(path).iter().any(|original| self.names(root, original, false))
+    }
+
+    fn names(&self, root: &Path, path: &Path, is_folder: bool) -> bool {
+        let whole = root.join(path);
+        let folder = whole.parent().unwrap_or(root);
+        let above = self.rules.iter().filter(|rules| folder.starts_with(rules.path()));
+        let mut matches = above.map(|rules| rules.matched(&whole, is_folder));
+
+        self.paths.contains(path.as_os_str().as_bytes())
+            || matches.find(|found| !found.is_none()).is_some_and(|found| found.is_ignore())
     }
 }
 

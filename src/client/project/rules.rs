@@ -116,12 +116,12 @@ impl Rules {
         }
 
         for original in originals_of(path) {
-            if let ignored @ Decision::LeaveOut(GIT | OWN) = self.decide_by_name(&original, false)
+            if let Decision::LeaveOut(why @ (GIT | OWN)) = self.decide_by_name(&original, false)
                 && self.ignores(OWN_RULES, path, false).is_none()
-                && self.ignores(GIT_RULES, path, false).is_none()
+                && (why == OWN || self.ignores(GIT_RULES, path, false).is_none())
                 && !self.tracked.has(path)
             {
-                return ignored;
+                return Decision::LeaveOut(why);
             }
         }
         decision

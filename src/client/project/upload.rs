@@ -360,7 +360,6 @@ mod tests {
         let receipt = |sent: &[u32]| {
             let found = scan(root, &[], None).unwrap();
             let left_out = found.left_out.clone();
-            OnceIgnored::default().update(&project.root, &left_out);
             receipt(&hashed(root, found).unwrap(), &Way::Copied(sent.into()), &left_out, |_| 1)
                 .map(|it| it.text)
         };

@@ -47,12 +47,20 @@ fn everything(folder: &Path) -> Gitignore {
 }
 
 fn read(folder: &Path, file: &Path) -> io::Result<Gitignore> {
+    parse(folder, file, &text_of(file)?)
+}
+
+pub(in crate::client) fn text_of(file: &Path) -> io::Result<String> {
     let found = file.metadata()?;
     if !found.is_file() || found.len() > SIZE_MAX {
         return Err(io::Error::other("not a text file"));
     }
     let text = decode(&fs::read(file)?);
-    let text = text.ok_or_else(|| io::Error::other("unknown encoding; save it as UTF-8"))?;
+    text.ok_or_else(|| io::Error::other("unknown encoding; save it as UTF-8"))
+}
+
+/// The rules for a folder in the text of a file.
+pub(in crate::client) fn parse(folder: &Path, file: &Path, text: &str) -> io::Result<Gitignore> {
     let line_end = if text.contains('\n') { '\n' } else { '\r' };
     let mut rules = GitignoreBuilder::new(folder);
     for (number, line) in (1..).zip(text.split(line_end)) {
