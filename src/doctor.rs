@@ -201,7 +201,7 @@ fn output(program: impl AsRef<std::ffi::OsStr>, arguments: &[&str]) -> Option<St
 
 fn daemon(machine: &Machine) -> Vec<Finding> {
     let gpuvine = machine.gpuvine();
-    let Paths { dir, socket } = &machine.config.paths;
+    let socket = &machine.config.paths.socket;
     let mut found = Vec::new();
     if let Some(why) = &machine.wrong_settings {
         found.push(Finding::problem("settings", why).fix(machine.edit_settings().to_string()));

@@ -145,7 +145,7 @@ async fn own_files(text: &str, pull: &mut Pull<'_>) -> Result<bool, Failure> {
         pull.has_more = items.iter().any(|(_, item)| item.kind == DiskKind::Unnamed);
     }
     if pull.has_more {
-        let mut again = ShellCommand::new("gpuvine pull").arg(&job).literal("--all");
+        let mut again = ShellCommand::new("gpuvine pull").arg(job).literal("--all");
         if let Some(to) = pull.to {
             again = again.literal("--to").arg(to);
         }

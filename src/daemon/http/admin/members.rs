@@ -78,7 +78,7 @@ impl Api {
         let question = |reply| Request::Servers(AboutServers::Lost { node, was_cut_off, reply });
         let jobs = self.ask(question).await?;
         let is_up = || Code::NotLost.error(format!("{name} still answers"));
-        let drain = ShellCommand::new("gpuvine drain").arg(&name);
+        let drain = ShellCommand::new("gpuvine drain").arg(name);
         jobs.ok_or_else(|| is_up().hint(format!("to hand its jobs over: {drain}")))
     }
 
