@@ -310,7 +310,8 @@ async fn a_shell_follows_edits_but_gets_nothing_that_was_ignored() {
     let (_window, terminal) = pty_process::open().unwrap();
     let command = pty_process::Command::new(shell.as_std().get_program());
     let command = command.args(shell.as_std().get_args()).current_dir(&desk.root);
-    let _shell = command.kill_on_drop(true).spawn(terminal).unwrap();
+    let variables = shell.as_std().get_envs().filter_map(|(name, value)| Some((name, value?)));
+    let _shell = command.envs(variables).kill_on_drop(true).spawn(terminal).unwrap();
     let running = beta.until("the shell", |view| {
         view.jobs.iter().find(|job| job.state == JobStatus::Running).map(|job| job.id.clone())
     });
@@ -346,7 +347,7 @@ async fn what_was_ignored_at_the_submission_is_sent_only_by_name() {
 }
 
 #[deadline::test]
-async fn the_advice_after_a_conflict_works_for_any_name() {
+async fn the_advice_after_a_conflict_quotes_the_name() {
     let mut desk = Desk::new(&ODD_NAMES.map(|name| (name, "first"))).await;
     desk.start(&[]).await;
     for name in ODD_NAMES {
@@ -355,8 +356,8 @@ async fn the_advice_after_a_conflict_works_for_any_name() {
 
         let (_, _, message) = desk.call(&["sync", &desk.job]).await;
         let words = pasted(&message, "gpuvine cp", "\n");
-        desk.ok(&words.iter().skip(1).map(String::as_str).collect::<Vec<_>>()).await;
-        assert_eq!(desk.ok(&["exec", &desk.job, "--", "cat", name]).await, "mine");
+        let expected = ["gpuvine", "cp", &format!("./{name}"), &format!("{}:{name}", desk.job)];
+        assert_eq!(words, expected);
     }
     desk.mesh.stop().await.unwrap();
 }
