@@ -1,6 +1,8 @@
 """Shrunk scripts with Slurm's answers, which are replayed without Slurm."""
 
 import json
+import os
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
@@ -13,6 +15,8 @@ from .shrink import Examples
 from .verdict import Trial
 
 FILE = Path(__file__).with_name("recorded.jsonl")
+# How many trials may have each difference that gpuvine announces.
+EXCUSES = FILE.with_name("excuses.json")
 # Keeps the replay below two minutes.
 SCRIPTS_MAX = 70
 
@@ -39,8 +43,20 @@ def save(scripts: list[Script], slurm: Clusters, pool: ThreadPoolExecutor) -> No
     print(f"\n{len(load())} of {len(scripts)} scripts saved; the limit is {SCRIPTS_MAX}")
 
 
+def are_excused(trials: list[Trial]) -> bool:
+    """A message alone excuses nothing, or a program that refuses each option by name would pass."""
+    used = Counter(cause for trial in trials for cause in trial.causes)
+    if os.environ.get("GPUVINE_BLESS"):
+        EXCUSES.write_text(json.dumps(used, indent=2, sort_keys=True) + "\n")
+
+    excess = used - Counter(json.loads(EXCUSES.read_text()))
+    for cause, count in excess.items():
+        print(f"{count} more trials than {EXCUSES.name} allows: {cause}")
+    return not excess
+
+
 def replay(clusters: int) -> bool:
-    """Returns whether no script has a silent difference."""
+    """Returns whether each difference is announced and listed."""
     answers, examples = load(), Examples()
     with ExitStack() as stack, ThreadPoolExecutor(clusters) as pool:
         ours = Clusters(stack, "gpuvine", clusters, cached=False)
@@ -54,4 +70,4 @@ def replay(clusters: int) -> bool:
         examples.add(trial)
     report.counts(trials)
     report.examples(silent, examples.best, {})
-    return not silent
+    return not silent and are_excused(trials)
