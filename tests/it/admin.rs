@@ -342,3 +342,26 @@ async fn a_drained_server_hands_over_its_jobs_and_gets_no_more() {
     assert_ne!(submit().await["home"], first["home"]);
     mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn the_ticket_of_an_admin_is_revoked_when_its_uses_are_spent() {
+    let mut mesh = mesh(&[("founder", "none")]).await;
+    // The second ticket is from an admin without the mesh key.
+    for (by, names) in [&["one", "two"][..], &["three"]].into_iter().enumerate() {
+        let uses = format!("--uses={}", names.len());
+        let ticket = json(&mesh.nodes[by], &["invite", ADMIN[0], ADMIN[1], &uses]).await;
+        for name in names {
+            let mut node = Node::new(&program(), mesh.root(), name, &laptop_options());
+            node.start(ticket["ticket"].as_str()).await.unwrap();
+            mesh.nodes.push(node);
+            mesh.settle().await.unwrap();
+        }
+
+        let act = format!("{} revoke {} mesh", mesh.nodes[by].name, ticket["id"].as_str().unwrap());
+        has_act(&mesh.nodes[0], &act).await;
+        cannot_join(&mesh, &format!("late{by}"), &ticket, "its ticket was revoked").await;
+    }
+    mesh.nodes[3].output(&["limits", "set", "bob", "--gpus", "1"]).await.unwrap();
+    has_act(&mesh.nodes[0], "three limit bob mesh").await;
+    mesh.stop().await.unwrap();
+}

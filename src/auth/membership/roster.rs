@@ -8,7 +8,7 @@ use crate::auth::acts::{Acts, Decisions};
 use crate::auth::bans::{Ban, Bans, Subject};
 use crate::auth::credential::{AuthError, Credential, Member};
 use crate::auth::digest::Digest;
-use crate::auth::lineage::Lineage;
+use crate::auth::lineage::{Lineage, TicketId};
 use crate::auth::roles::Roles;
 use crate::auth::token::Token;
 use crate::model::id::NodeId;
@@ -196,6 +196,20 @@ impl Membership {
         let ban = acts.ban((subject, admin), until, &self.tickets, &own);
         let alone = Bans::from_iter([(Digest::default(), Arc::new(ban.clone()))]);
         alone.hits(&own).is_empty().then_some(ban)
+    }
+
+    /// The tickets of admins that have no use left, and that this node has to revoke. Only a
+    /// ticket's issuer does that, so that no two revocations spare different machines.
+    pub(crate) fn spent_admin_tickets(&self, has_mesh_key: bool) -> BTreeSet<TicketId> {
+        let is_spent = |Lineage { issuers, member }: &&Lineage| {
+            let uses = self.tickets.uses(member.ticket).iter().filter(|used| used.endorsed);
+            issuers.last().map_or(has_mesh_key, |issuer| issuer.node == self.key.id())
+                && uses.count() >= member.limit as usize
+                && self.roster.decisions.bans.against(&Subject::Ticket(member.ticket)).is_empty()
+        };
+        let admins = self.roster.known.values().filter(|known| known.is_admin);
+        let spent = admins.map(|known| &known.lineage).filter(is_spent);
+        spent.map(|lineage| lineage.member.ticket).collect()
     }
 
     fn lineage(&self, token: &Token) -> Result<Lineage, AuthError> {

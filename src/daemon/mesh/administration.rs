@@ -4,6 +4,7 @@
 mod audit;
 mod commands;
 mod exchange;
+mod spent_tickets;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -135,6 +136,7 @@ impl Administration {
             this.publish(this.acts.lock(), false);
         });
         let _ = remember.await;
+        spawn::task(Arc::clone(&self).revoke_spent_tickets());
         let mut digest = self.digest.subscribe();
         loop {
             let again = self.write().await.err().map(|_| clock::now() + WRITE_AGAIN);

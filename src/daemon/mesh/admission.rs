@@ -29,6 +29,8 @@ pub(crate) struct AdmissionPolicy {
     expelled: Mutex<Vec<NodeId>>,
     /// Notified of each expulsion that the mesh key has signed.
     new_expulsion: Notify,
+    /// Notified when a machine has used a ticket.
+    ticket_used: Notify,
     store: Arc<Store>,
     /// The user that this node's membership names.
     user: Option<String>,
@@ -46,7 +48,15 @@ impl AdmissionPolicy {
             Mutex::new(membership.expulsions().iter().map(|it| it.value().node).collect());
         let (membership, duplicates) = (Mutex::new(membership), Mutex::new(duplicates));
         let new_expulsion = Notify::new();
-        Self { membership, duplicates, expelled, new_expulsion, store, user }
+        Self {
+            membership,
+            duplicates,
+            expelled,
+            new_expulsion,
+            ticket_used: Notify::new(),
+            store,
+            user,
+        }
     }
 
     /// Uses the membership for something that checks no credential.
@@ -89,6 +99,11 @@ impl AdmissionPolicy {
     /// Waits until this node learns of an expulsion that the mesh key has signed.
     pub(crate) async fn new_expulsion(&self) {
         self.new_expulsion.notified().await;
+    }
+
+    /// Waits until this node learns that a machine has used a ticket.
+    pub(crate) async fn ticket_used(&self) {
+        self.ticket_used.notified().await;
     }
 
     fn admitted(&self, member: Member) -> Admitted {
@@ -168,6 +183,7 @@ impl AdmissionPolicy {
         // Not waited for: if this is lost, the rightful users of the tickets can still prove it.
         for (ticket, used) in membership.take_changes() {
             self.store.write(StoreWrite::Ticket(ticket, used), None::<fn()>);
+            self.ticket_used.notify_one();
         }
         verdict
     }
