@@ -17,9 +17,9 @@ use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
 use super::{forward, services};
-use crate::api::Code;
 use crate::api::client::{Client, RESTARTS_WITHIN};
 use crate::api::services::ServiceView;
+use crate::api::{Code, messages};
 use crate::model::shell_command::ShellCommand;
 use crate::proxy::models::Models;
 use crate::proxy::named::Named;
@@ -141,6 +141,10 @@ pub(super) async fn run(
         return print(&connected);
     }
     let (listeners, connected) = listen(&args, service, printer).await?;
+    let shown = match service {
+        Some(_) => Vec::new(),
+        None => show_owners(client, printer).await?,
+    };
     if args.detach {
         drop((listeners, file));
         let child = globals
@@ -168,9 +172,18 @@ pub(super) async fn run(
             let named = Named::new(client, Pool::default(), service.clone(), args.pass_key);
             proxy::serve(listeners, guard, Arc::new(named)).await;
         }
-        None => proxy::serve(listeners, guard, Arc::new(Models::new(client, owners))).await,
+        None => proxy::serve(listeners, guard, Arc::new(Models::new(client, owners, shown))).await,
     }
     Ok(Exit::Done)
+}
+
+/// Says which other users would get the requests for which models. Returns all services.
+async fn show_owners(client: &Client, printer: &Printer) -> Result<Vec<ServiceView>, Failure> {
+    let all = services::all(client, printer).await?;
+    for service in all.iter().filter(|service| !service.own && !service.models.is_empty()) {
+        printer.message(&format!("{} serves {}", service.owner, messages::list(&service.models)));
+    }
+    Ok(all)
 }
 
 /// Refuses to reuse a process that does something else than these arguments ask for.

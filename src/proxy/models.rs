@@ -40,6 +40,8 @@ const ALONE: &str = "`gpuvine connect NAME` passes on all that a service offers 
 pub(crate) struct Models {
     client: Client,
     owners: Owners,
+    /// The services at the start of `gpuvine connect`, which has shown their owners to the user.
+    shown: Vec<ServiceView>,
     pool: Pool,
     responses: Responses,
     /// A permit for each byte.
@@ -97,9 +99,9 @@ impl Upstream for Models {
 }
 
 impl Models {
-    pub(crate) fn new(client: Client, owners: Owners) -> Self {
+    pub(crate) fn new(client: Client, owners: Owners, shown: Vec<ServiceView>) -> Self {
         let (responses, room) = (Responses::default(), Semaphore::new(HELD_MIB << 20));
-        Self { client, owners, pool: Pool::default(), responses, room }
+        Self { client, owners, shown, pool: Pool::default(), responses, room }
     }
 
     async fn find(&self, model: &str, scope: Option<&Scope>) -> Result<ServiceView, ApiError> {
@@ -119,6 +121,10 @@ impl Models {
         scope: Option<&Scope>,
     ) -> Result<ServiceView, ApiError> {
         let service = self.owners.resolve(model, all, |all| route(all, users, model).cloned())?;
+        let has_name = |shown: &ServiceView| shown.is_named(model) || shown.has_model(model);
+        if !self.shown.iter().any(|shown| shown.owner_id == service.owner_id && has_name(shown)) {
+            self.owners.check_chosen(model, &service)?;
+        }
         check_scope(scope, &service).map(|()| service)
     }
 

@@ -58,6 +58,21 @@ impl Owners {
         }
     }
 
+    /// Refuses the first use of a name for another user's service, unless the name says whose it
+    /// is.
+    pub(crate) fn check_chosen(&self, name: &str, service: &ServiceView) -> Result<(), ApiError> {
+        let owner = &service.owner;
+        if service.own || name.starts_with(&format!("{owner}/")) || self.record(name).is_some() {
+            return Ok(());
+        }
+        let name = shorten(printable(name), 200);
+        let choose = ShellCommand::new("gpuvine services choose").arg(&name).arg(owner);
+        Err(Code::AmbiguousService.error(format!(
+            "{owner} has begun to serve `{name}` after you connected: to send your requests to \
+             {owner}, run `{choose}`"
+        )))
+    }
+
     /// Remembers the owner of the service that a name has led to.
     pub(crate) fn note_use(&self, name: &str, service: &ServiceView) {
         if self.record(name).is_some_and(|record| record.is_owner_of(service)) {

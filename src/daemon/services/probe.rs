@@ -68,8 +68,9 @@ impl Services {
             if server.is_http {
                 let list = probe.models(SPEAKS_WITHIN).await;
                 has_models = matches!(list, Ok(ModelList::Listed(_)) | Err(_));
-                // Until a slow server has answered, others get only what any server may offer.
-                server.serves_models = matches!(list, Err(NoHttp::Silent));
+                // Until a slow or failing server has answered, others get only the paths for
+                // inference.
+                server.serves_models = list.is_err();
                 list.into_iter().for_each(|list| probe.note_models(&list, &mut server));
                 server.takes_any_host = probe.takes_any_host().await;
             }

@@ -2,7 +2,7 @@
 
 Traits: `model=NAME` lists a model; `key` needs a key below /v1, as vLLM does; `local` refuses other
 hosts than localhost, as Ollama does; `slow` needs 4 s for /health, as SGLang may; `open` listens on
-all addresses; `variable` takes its port from ADDRESS.
+all addresses; `variable` takes its port from ADDRESS; `failing` answers /v1/models with 500.
 """
 
 import json
@@ -42,6 +42,8 @@ class Handler(BaseHTTPRequestHandler):
             self.reply(403, "wrong host")
         elif "key" in TRAITS and "/v1" in self.path and got.get("authorization") != "Bearer right":
             self.reply(401, "wrong key")
+        elif self.path == "/v1/models" and "failing" in TRAITS:
+            self.reply(500, "not loaded")
         elif self.path == "/v1/models" and MODELS:
             self.reply(200, {"data": MODELS})
         elif "x-forbid" in got:

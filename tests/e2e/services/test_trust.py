@@ -171,6 +171,24 @@ def test_a_name_keeps_its_owner_until_the_caller_chooses_another(lab):
     assert owner_of(port, "llama") == "eve"
 
 
+def test_a_name_that_appears_after_connect_needs_a_chosen_owner(lab):
+    port = lab.connect("bob")
+    lab.record("ada", "chat", traits=["model=gpt-4o"])
+    assert "gpuvine services choose gpt-4o ada" in ask(port, "gpt-4o")[1]
+    assert CHAT not in seen(lab.connect("ada", "chat"), "/paths")
+    assert [it["id"] for it in seen(port, "/v1/models")["data"]] == ["ada/chat"]
+    assert owner_of(port, "ada/chat") == "ada"
+    lab.on("bob", "services", "choose", "gpt-4o", "ada").output()
+    assert owner_of(port, "gpt-4o") == "ada"
+
+
+def test_a_server_whose_list_of_models_fails_offers_only_inference(lab):
+    lab.record("ada", "chat", traits=["failing"])
+    port = lab.connect("bob", "chat")
+    assert call(port, "/api/delete", "{}", "DELETE")[0] == 403
+    assert owner_of(port, "llama") == "ada"
+
+
 def test_an_open_address_is_not_reused_for_another_owner(lab):
     lab.record("ada", "chat")
     with contextlib.ExitStack() as stack:
