@@ -37,6 +37,7 @@ use crate::content::{packed_bytes, rate_and_rest};
 use crate::fs::lane::Lane;
 use crate::fs::permits::Permits;
 use crate::fs::space::NoRoom;
+use crate::model::compat::sentences::Sentence;
 use crate::model::files::{FileHash, JobFiles, Manifest};
 use crate::model::grant::Refusal;
 use crate::model::id::NodeId;
@@ -256,6 +257,9 @@ impl Files {
         loop {
             match store.manifest(hash).await {
                 Ok(Some(bytes)) => return store.decode(hash, bytes).await.map_err(failed),
+                Ok(None) if home == self.me && self.lenders.is_suspended(hash) => {
+                    return Err(refuse(Sentence::SenderSuspended.with(""), true));
+                }
                 Ok(None) if home == self.me && self.lenders.wait_for(hash).await.is_none() => {
                     let why = "its files are not here any more: submit it again";
                     return Err(refuse(why, false));
@@ -291,7 +295,9 @@ impl Files {
         home: NodeId,
     ) -> Result<(), FetchError> {
         if let Some(lender) = self.lenders.find(fetch.hash).filter(|_| home == self.me) {
-            let fetched = async { fetch.run(&mut lender.take().await?).await }.await;
+            let hash = fetch.hash;
+            let transfer = async { fetch.run(&mut lender.take().await?).await };
+            let fetched = self.lenders.unless_suspended((hash, &lender), transfer).await;
             // The user closes the stream as soon as the store has a copy.
             return self.store.manifest(fetch.hash).await?.map_or(fetched, |_| Ok(()));
         }

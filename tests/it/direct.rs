@@ -5,12 +5,13 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, ChildStderr};
 
 use crate::files::{files_in, project, run};
 use crate::live::mesh::{Mesh, Node};
-use crate::support::{Fifo, code, mesh, text};
+use crate::support::{Fifo, all_free, code, mesh, text};
 
 const BYTES: u64 = 65_000_000;
 
@@ -136,6 +137,30 @@ async fn a_change_in_place_in_the_middle_of_the_transfer_is_noticed() {
     let weights = File::options().write(true).open(root.join("set/weights")).unwrap();
     weights.write_all_at(b"x", BYTES - 1).unwrap();
     read_until(&mut stderr, "`set/weights` has changed meanwhile; submitting the job again").await;
+    assert_has_submitted_files(job).await;
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_suspended_command_frees_its_gpu_and_continues_later() {
+    let (mesh, root) = large_project().await;
+    let [alpha, laptop] = &mesh.nodes[..] else { panic!() };
+    let (job, _stderr) = begin(laptop, &root, &["-Jlarge"]).await;
+    while files_in(&alpha.dir.join("files/contents")).is_empty() {
+        alpha.client().status().await.unwrap();
+    }
+    let pid = Pid::from_raw(job.id().unwrap().cast_signed()).unwrap();
+    kill_process(pid, Signal::STOP).unwrap();
+
+    alpha.until("the GPU is free", all_free).await.unwrap();
+    let mut seen = 0;
+    while !laptop.output(&["why", "large"]).await.unwrap().contains("is suspended") {
+        seen = laptop.client().changes(seen).await.unwrap();
+    }
+    alpha.output(&["run", "-G1", "true"]).await.unwrap();
+
+    kill_process(pid, Signal::CONT).unwrap();
     assert_has_submitted_files(job).await;
     mesh.stop().await.unwrap();
 }

@@ -19,6 +19,7 @@ use crate::daemon::home::{self, ORDERS_MAX, Order};
 use crate::daemon::inbox::{Changes, Found, Named};
 use crate::daemon::views;
 use crate::model::compat::features::Feature;
+use crate::model::compat::sentences::Sentence;
 use crate::model::gang::{Rendezvous, Team, TeamNode};
 use crate::model::grant::{Grant, Refusal};
 use crate::model::id::{JobId, NodeId};
@@ -95,6 +96,16 @@ impl EventLoop {
         }
     }
 
+    /// Says why a task could not get its files, if the command that sends them is suspended.
+    fn suspended_sender(&self, command: &TaskSpec) -> Option<String> {
+        let senders = &self.streams.executor.launcher.job_files.lenders;
+        let project = command.files.as_ref().map(|files| files.manifest);
+        let mut manifests = command.shared_manifests().chain(project);
+        manifests
+            .any(|manifest| senders.is_suspended(manifest))
+            .then(|| Sentence::SenderSuspended.with(""))
+    }
+
     /// Presents a grant to its node.
     fn offer(&mut self, task: TaskId, grant: Signed<Grant>) {
         let Some(record) = self.node.jobs().find(task.job) else { return };
@@ -104,8 +115,9 @@ impl EventLoop {
         let report = self.node.directory().get(node).map(|entry| entry.report());
         let lacks = lacks(report, spec.batch.is_some(), command)
             .or_else(|| self.lacks_mandates(report, spec).then_some("jobs of other homes"));
-        if let Some(lacks) = lacks {
-            let why = format!("it runs an earlier version of gpuvine, without {lacks}");
+        let why =
+            lacks.map(|lacks| format!("it runs an earlier version of gpuvine, without {lacks}"));
+        if let Some(why) = why.or_else(|| self.suspended_sender(command)) {
             let refusal = Refusal::CannotStart { why, elsewhere: true };
             let inbox = self.inbox.clone();
             spawn::task(async move {

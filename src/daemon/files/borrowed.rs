@@ -1,7 +1,7 @@
 //! Large projects and data that stay in their user's folder. While `gpuvine run` is attached to its
 //! job, it sends such files itself, and this daemon only passes them on.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -22,10 +22,19 @@ const FREE_WITHIN: Duration = Duration::from_secs(10);
 /// How long users may need to offer their files again after a restart of this daemon.
 const BACK_WITHIN: Duration = Duration::from_secs(3);
 
+/// How often a transfer checks that the sending command runs, and how long that may take to react.
+const PROBE_EVERY: Duration = Duration::from_secs(2);
+const REACTS_WITHIN: Duration = Duration::from_secs(4);
+
+/// Most manifests that are remembered as suspended. The entry of a killed command stays.
+const SUSPENDED_MAX: usize = 1_024;
+
 /// The files that users lend. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct DirectSenders {
     all: Arc<Mutex<HashMap<FileHash, Weak<DirectSender>>>>,
+    /// The manifests whose command has stopped reacting, as after Ctrl-Z.
+    suspended: Arc<Mutex<HashSet<FileHash>>>,
     /// Changes whenever a user offers a stream.
     offers: watch::Sender<()>,
     started: Instant,
@@ -38,6 +47,8 @@ pub(crate) struct DirectSender {
     /// command that was suspended.
     idle: Mutex<Vec<oneshot::Sender<oneshot::Sender<Ends>>>>,
     added: Notify,
+    /// Changes with each new stream. Unlike `added`, it wakes all that wait.
+    opened: watch::Sender<()>,
 }
 
 impl std::fmt::Debug for DirectSender {
@@ -48,7 +59,12 @@ impl std::fmt::Debug for DirectSender {
 
 impl DirectSenders {
     pub(super) fn new() -> Self {
-        Self { all: Arc::default(), offers: watch::Sender::default(), started: clock::now() }
+        Self {
+            all: Arc::default(),
+            suspended: Arc::default(),
+            offers: watch::Sender::default(),
+            started: clock::now(),
+        }
     }
 
     pub(crate) fn has(&self, data: FileHash) -> bool {
@@ -69,6 +85,39 @@ impl DirectSenders {
         self.find(files)
     }
 
+    /// Whether a job with these files could only wait, and so must not take GPUs.
+    pub(crate) fn is_suspended(&self, files: FileHash) -> bool {
+        self.suspended.lock().contains(&files)
+    }
+
+    /// Notes that a command offers these files, or that the daemon has a copy of them.
+    pub(crate) fn resume(&self, files: FileHash) {
+        self.suspended.lock().remove(&files);
+    }
+
+    /// Runs a transfer from a user, and gives it up if the user's command is suspended. The next
+    /// transfer continues where this one has stopped.
+    pub(super) async fn unless_suspended<T, E: From<StreamError>>(
+        &self,
+        (files, sender): (FileHash, &DirectSender),
+        transfer: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        tokio::select! {
+            result = transfer => return result,
+            () = sender.until_silent() => {}
+        }
+        {
+            let mut suspended = self.suspended.lock();
+            if suspended.len() == SUSPENDED_MAX {
+                suspended.clear();
+            }
+            suspended.insert(files);
+        }
+        // Another command with the same files opens its streams again at once.
+        sender.idle.lock().clear();
+        Err(StreamError::Closed.into())
+    }
+
     /// Keeps a stream to a user until a node needs it, or the user is gone.
     pub(crate) async fn keep(&self, data: FileHash, mut ends: Ends) {
         let lender = {
@@ -80,6 +129,7 @@ impl DirectSenders {
                 lender
             })
         };
+        self.resume(data);
         self.offers.send_replace(());
         if ends.1.message(&ToSource::Borrowed).await.is_err() {
             return;
@@ -103,7 +153,21 @@ impl DirectSender {
         idle.retain(|ask| !ask.is_closed());
         idle.push(ask);
         self.added.notify_one();
+        self.opened.send_replace(());
         asked
+    }
+
+    /// A pause in a transfer proves nothing, because either end may wait for its disk. So this
+    /// closes an idle stream from time to time, which a running command replaces.
+    async fn until_silent(&self) {
+        loop {
+            clock::sleep_until(Some(clock::now() + PROBE_EVERY)).await;
+            let mut opened = self.opened.subscribe();
+            let was_open = self.idle.lock().pop().is_some_and(|stream| !stream.is_closed());
+            if was_open && timeout(REACTS_WITHIN, opened.changed()).await.is_err() {
+                return;
+            }
+        }
     }
 
     /// Waits for a stream to the user.

@@ -69,10 +69,13 @@ impl Files {
         let send = async {
             if let Some(found) = found {
                 self.send(found, ends).await
+            } else if files.is_some_and(|hash| self.lenders.is_suspended(hash)) {
+                // The node asks again, and gives up as it does for a laptop that is off.
+                Err(StreamError::Closed)
             } else if let Some(hash) = files
                 && let Some(lender) = self.lenders.wait_for(hash).await
             {
-                lender.pass_on(ends).await
+                self.lenders.unless_suspended((hash, &lender), lender.pass_on(ends)).await
             } else {
                 ends.1.message(&not_here(which)).await.map(|()| false)
             }

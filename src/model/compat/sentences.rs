@@ -64,17 +64,20 @@ pub(crate) enum Sentence {
     NotAdmitted,
     /// A node cannot give namespaces to its tasks.
     NotIsolated,
+    /// A task cannot get its files, because their sender is suspended. The job waits for that.
+    SenderSuspended,
     /// A node cannot keep the tasks of different users apart in every way.
     UsersShare,
 }
 
 impl Sentence {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::AwaitsResults,
         Self::FilesRemoved,
         Self::LostWithNode,
         Self::NotAdmitted,
         Self::NotIsolated,
+        Self::SenderSuspended,
         Self::UsersShare,
     ];
 
@@ -85,6 +88,7 @@ impl Sentence {
             Self::LostWithNode => "it was lost with its node",
             Self::NotAdmitted => "not yet admitted to mesh ",
             Self::NotIsolated => "not isolated: ",
+            Self::SenderSuspended => "the command that sends its files is suspended: run `fg`",
             Self::UsersShare => "users share ",
         }
     }
@@ -106,9 +110,9 @@ impl Sentence {
 }
 
 impl Refusal {
-    /// Whether the executor cannot reach the results that the task starts with.
-    pub(crate) fn awaits_results(&self) -> bool {
+    /// Whether the executor cannot reach the results or the files that the task starts with.
+    pub(crate) fn awaits_inputs(&self) -> bool {
         let Self::CannotStart { why, .. } = self else { return false };
-        Sentence::of(why) == Some(Sentence::AwaitsResults)
+        matches!(Sentence::of(why), Some(Sentence::AwaitsResults | Sentence::SenderSuspended))
     }
 }

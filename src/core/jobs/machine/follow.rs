@@ -136,7 +136,7 @@ impl Jobs {
             self.attach(task.job, now, out);
             return;
         }
-        let awaits_results = refusal.awaits_results();
+        let awaits_inputs = refusal.awaits_inputs();
         let rejection = match &refusal {
             _ if entry.record.cancelled => {
                 out.push(Effect::Control(Message::Withdraw { attempt: task.attempt_id() }));
@@ -145,7 +145,7 @@ impl Jobs {
             Refusal::CannotStart { why, elsewhere: false } => {
                 Some(Rejection::Refused { why: why.clone() })
             }
-            _ if awaits_results => {
+            _ if awaits_inputs => {
                 entry.awaited_results = task.attempt.0;
                 None
             }
@@ -174,7 +174,7 @@ impl Jobs {
         }
         let mut avoided = REQUEST.longest();
         let cannot_start = matches!(refusal, Refusal::CannotStart { .. });
-        if cannot_start && !awaits_results {
+        if cannot_start && !awaits_inputs {
             avoided = AVOIDED.wait(entry.failed_starts() as u32);
         }
         if cannot_start || entry.record.spec.gang.is_some() {

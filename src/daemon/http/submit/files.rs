@@ -49,12 +49,14 @@ pub(in crate::daemon::http) async fn receive(
     Ok(upgrade.accept(async move |stream| {
         let Some(stream) = stream else { return };
         let mut ends = split(content::stream(stream));
+        let lenders = &api.streams.executor.launcher.job_files.lenders;
         if borrows {
-            return api.streams.executor.launcher.job_files.lenders.keep(manifest, ends).await;
+            return lenders.keep(manifest, ends).await;
         }
         if let Err(error) = Fetch::new(store, manifest).run(&mut ends).await {
             tracing::debug!(%error, "the files of a job did not arrive");
         }
+        lenders.resume(manifest);
         ends.1.close().await;
     }))
 }
