@@ -130,7 +130,7 @@ async fn get(
         }
         false if to.exists() => return Err(cannot(io::Error::other("it is not a directory"))),
         false => {
-            let hint = format!("create it: mkdir -p {}", printable(&to.to_string_lossy()));
+            let hint = format!("create it: {}", ShellCommand::new("mkdir -p").arg(to));
             return Err(cannot(io::Error::other("there is no such directory")).hint(hint));
         }
     };

@@ -242,8 +242,10 @@ fn mask(gpus: &[&Device], machine: &Machine) -> Option<Finding> {
 fn set_mask(value: Option<&str>, machine: &Machine) -> String {
     let line = value.map(|value| format!("CUDA_VISIBLE_DEVICES={value}"));
     let Some((file, _)) = &machine.kept_variables else {
-        return line
-            .map_or_else(|| "unset CUDA_VISIBLE_DEVICES".into(), |it| format!("export {it}"));
+        return line.map_or_else(
+            || "unset CUDA_VISIBLE_DEVICES".into(),
+            |line| ShellCommand::new("export").arg(line).to_string(),
+        );
     };
     let edit = line.map_or_else(|| "d".to_owned(), |line| format!("c {line}"));
     let gpuvine = machine.gpuvine();

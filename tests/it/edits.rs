@@ -8,7 +8,7 @@ use std::process::Stdio;
 use gpuvine::api::JobStatus;
 use serde_json::{Value, json};
 
-use crate::hints::{ODD_NAMES, pasted};
+use crate::hints::ODD_NAMES;
 use crate::live::mesh::Mesh;
 use crate::results::{gpuvine, project, read};
 use crate::support::{code, mesh, text};
@@ -347,7 +347,7 @@ async fn what_was_ignored_at_the_submission_is_sent_only_by_name() {
 }
 
 #[deadline::test]
-async fn the_advice_after_a_conflict_quotes_the_name() {
+async fn the_advice_after_a_conflict_works_for_any_name() {
     let mut desk = Desk::new(&ODD_NAMES.map(|name| (name, "first"))).await;
     desk.start(&[]).await;
     for name in ODD_NAMES {
@@ -355,9 +355,13 @@ async fn the_advice_after_a_conflict_quotes_the_name() {
         desk.write(name, "mine");
 
         let (_, _, message) = desk.call(&["sync", &desk.job]).await;
-        let words = pasted(&message, "gpuvine cp", "\n");
-        let expected = ["gpuvine", "cp", &format!("./{name}"), &format!("{}:{name}", desk.job)];
-        assert_eq!(words, expected);
+        let advice = message.split("version: gpuvine ").nth(1).unwrap().lines().next().unwrap();
+        let mut shell = tokio::process::Command::new("bash");
+        shell.args(["-c", &format!(r#""$0" --dir "$1" {advice}"#)]).current_dir(&desk.root);
+        shell.arg(crate::support::program().path).arg(&desk.mesh.nodes[1].dir);
+        let output = crate::support::call(&mut shell, b"").await.unwrap();
+        assert!(output.status.success(), "{advice}: {output:?}");
+        assert_eq!(desk.ok(&["exec", &desk.job, "--", "cat", name]).await, "mine");
     }
     desk.mesh.stop().await.unwrap();
 }

@@ -11,6 +11,7 @@ use super::{GROUP, NAME, call, detached, launchd, systemctl, unit_file};
 use crate::cli::exit::Failure;
 use crate::config::systemd;
 use crate::config::{Paths, SYSTEM_SOCKET};
+use crate::model::shell_command::ShellCommand;
 
 /// The unit of the Debian package.
 pub(super) const PACKAGED_UNIT: &str = "/lib/systemd/system/gpuvine.service";
@@ -89,7 +90,7 @@ impl Manager {
         match (self, is_root()) {
             (Self::Systemd, true) => "journalctl -u gpuvine".into(),
             (Self::Systemd, false) => "journalctl --user -u gpuvine".into(),
-            _ => format!("tail {}", detached::log(paths).display()),
+            _ => ShellCommand::new("tail").arg(detached::log(paths)).to_string(),
         }
     }
 

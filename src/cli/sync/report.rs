@@ -143,15 +143,30 @@ fn local_path(inside: &Path, syncer: &Syncer) -> PathBuf {
     }
 }
 
+/// The command that replaces a file in a job with the user's version.
+fn overwrite_command(inside: &Path, syncer: &Syncer, job: &str) -> ShellCommand {
+    let depth = Path::new(OsStr::from_bytes(syncer.start())).iter().count();
+    let in_job = |prefix: &str| {
+        let mut word = OsString::from(format!("{prefix}{}", "../".repeat(depth)));
+        word.push(inside);
+        word
+    };
+
+    let local = local_path(inside, syncer);
+    if inside.to_str().is_some_and(|name| !name.contains(char::is_control)) {
+        return ShellCommand::new("gpuvine cp").arg(local).arg(in_job(&format!("{job}:")));
+    }
+    // `gpuvine cp` refuses such a name.
+    let write = ShellCommand::new("gpuvine exec").arg(job).literal("-- dd").arg(in_job("of="));
+    write.literal("<").arg(local)
+}
+
 fn warning(path: &[u8], why: &Skipped, syncer: &Syncer, job: &str) -> String {
     let inside = Path::new(OsStr::from_bytes(path));
     let path = printable_bytes(path);
     match why {
         Skipped::Conflict => {
-            let depth = Path::new(OsStr::from_bytes(syncer.start())).iter().count();
-            let mut in_job = OsString::from(format!("{job}:{}", "../".repeat(depth)));
-            in_job.push(inside);
-            let copy = ShellCommand::new("gpuvine cp").arg(local_path(inside, syncer)).arg(in_job);
+            let copy = overwrite_command(inside, syncer, job);
             format!(
                 "{path} was not sent, because the job has changed it; to overwrite the job's \
                  version: {copy}"
