@@ -3,6 +3,7 @@
 
 mod extra;
 pub(crate) mod machine;
+pub(crate) mod privacy;
 pub(crate) mod systemd;
 
 use std::collections::BTreeMap;
@@ -77,7 +78,8 @@ pub struct Options {
     /// true, unless it has a battery, or has no GPUs and is not the service of a server]
     #[arg(long, value_name = "true|false", env = "GPUVINE_ALWAYS_ON", hide_possible_values = true)]
     pub always_on: Option<bool>,
-    /// Run only jobs of these users here; can be repeated [default: of all members]
+    /// Run only jobs of these users here; `*` means all; can be repeated [default: of all members,
+    /// but only yours on a personal machine without a GPU]
     #[arg(long, value_name = "USER", value_delimiter = ',', env = "GPUVINE_ALLOW_USERS")]
     pub allow_users: Vec<String>,
     /// Run tasks as this user if the daemon runs as root [default: an id for each user]

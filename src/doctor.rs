@@ -6,6 +6,7 @@
 mod gpus;
 pub(crate) mod jobs;
 mod network;
+pub(crate) mod privacy;
 pub(crate) mod shutdown;
 mod system;
 
@@ -137,6 +138,7 @@ impl Machine {
         if cfg!(target_os = "linux") {
             checks.push(("driver", gpus::check));
             checks.push(("namespaces", system::namespaces));
+            checks.push(("your files", privacy::check));
             checks.push(("control groups", system::limits));
             checks.push(("shutdown", shutdown::check));
         }
@@ -158,18 +160,25 @@ impl Machine {
         ShellCommand::new("${EDITOR:-nano}").arg(self.config.paths.dir.join("config.toml"))
     }
 
-    /// `gpuvine` with the rights and the folder of this command, for a fix.
     fn gpuvine(&self) -> String {
-        let is_root = rustix::process::geteuid().is_root();
-        let usual = Paths::resolve(None, None, &|name| std::env::var_os(name), is_root);
-        let sudo = if is_root && std::env::var_os("SUDO_USER").is_some() { "sudo " } else { "" };
-        match usual.is_ok_and(|usual| usual.dir == self.config.paths.dir) {
-            true => format!("{sudo}gpuvine"),
-            false => {
-                format!("{sudo}{}", ShellCommand::new("gpuvine --dir").arg(&self.config.paths.dir))
-            }
-        }
+        command_for(&self.config.paths)
     }
+}
+
+/// `gpuvine` with the rights and the folder of this command, for a fix.
+fn command_for(paths: &Paths) -> String {
+    let is_root = rustix::process::geteuid().is_root();
+    let usual = Paths::resolve(None, None, &|name| std::env::var_os(name), is_root);
+    let sudo = if is_root && std::env::var_os("SUDO_USER").is_some() { "sudo " } else { "" };
+    match usual.is_ok_and(|usual| usual.dir == paths.dir) {
+        true => format!("{sudo}gpuvine"),
+        false => format!("{sudo}{}", ShellCommand::new("gpuvine --dir").arg(&paths.dir)),
+    }
+}
+
+/// Whether a daemon of this account could isolate its tasks.
+pub(crate) async fn can_isolate() -> bool {
+    on_thread(system::try_namespaces).await.is_none_or(|tried| tried.is_ok())
 }
 
 async fn ask(client: &Client) -> Option<Daemon> {

@@ -9,6 +9,7 @@
 
 mod backend;
 pub(crate) mod environment;
+pub(crate) mod hiding;
 pub(crate) mod os;
 mod prepare;
 mod protocol;
@@ -31,7 +32,8 @@ pub(crate) use self::os::programs::{
     running_program, shown_program,
 };
 pub(crate) use self::prepare::{
-    CUDA_FOR_CONDA, GpuDriver, INSTALLER, UV_MIN, cdi, conda_name, find_installer, is_for_conda,
+    CUDA_FOR_CONDA, GpuDriver, INSTALLER, UV_MIN, cdi, conda_name, find_installer,
+    installers_of_user, is_for_conda,
 };
 pub use self::prepare::{PREPARE, prepare_main};
 pub(crate) use self::protocol::SharedPathMount;

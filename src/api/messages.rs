@@ -330,12 +330,16 @@ pub fn node_problems(report: &Report) -> impl Iterator<Item = String> {
 
 /// These nodes lack a job's working directory, or if it has none, one with its data.
 fn no_directory(directory: &str, nodes: &str) -> String {
+    const OPEN_PATHS: &str = "a directory in another user's home must be in the node's open_paths";
     let missing = format!("does not exist on {nodes}, or tasks cannot access it");
     match directory {
-        "" => format!("the directory of `--data node:` {missing}, and no other node is suitable"),
+        "" => format!(
+            "the directory of `--data node:` {missing}, and no other node is \
+             suitable; {OPEN_PATHS}"
+        ),
         _ => format!(
             "directory {directory} {missing}: -D must name a directory on the node that runs the \
-             job, and no other node is suitable"
+             job, and no other node is suitable; {OPEN_PATHS}"
         ),
     }
 }
@@ -637,7 +641,8 @@ mod tests {
         assert_eq!(
             job_reason(&missing(vec![named("alpha")])).unwrap(),
             "directory /typo does not exist on alpha, or tasks cannot access it: -D must name a \
-             directory on the node that runs the job, and no other node is suitable"
+             directory on the node that runs the job, and no other node is suitable; a directory \
+             in another user's home must be in the node's open_paths"
         );
         let words = job_reason(&missing(vec![named("a"); 7])).unwrap();
         assert!(words.contains("on a, a, a, a, a and 2 more,"), "{words}");

@@ -79,8 +79,8 @@ pub(crate) async fn lend(args: Args, client: &Client, printer: &Printer) -> Resu
     let view = client.lending((!args.status).then_some(&change)).await?;
     if let Some(account) = view.runs_jobs_as.as_ref().filter(|_| view.owner.is_some()) {
         printer.message(&format!(
-            "jobs of others run as {account} here, and can read all files of that account, also \
-             ~/.ssh; a daemon for all users (`sudo gpuvine start`) gives them ids of their own"
+            "jobs of others run as {account} here; `gpuvine doctor` says which files of that \
+             account they can reach"
         ));
     }
     show(&view, printer)

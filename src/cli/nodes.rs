@@ -8,6 +8,7 @@ use crate::api::{NodeStatus, NodeView};
 use crate::client::progress::{Notice, TRY_AGAIN};
 use crate::clock;
 use crate::model::id::NodeId;
+use crate::model::report::STORE_FOR_ALL;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  gpuvine nodes --wait 5    # wait until five nodes are alive")]
@@ -77,7 +78,9 @@ pub(crate) fn table(nodes: &[NodeView], printer: &Printer) -> String {
         let sleeps = (node.always_on == Some(false)).then(|| "not always on".to_owned());
         let users = node.allow_users.as_ref().map(|users| match users.is_empty() {
             true => "allows no user".to_owned(),
-            false => format!("only for {}", list(users)),
+            false => {
+                format!("only for {}", list(users.iter().filter(|user| *user != STORE_FOR_ALL)))
+            }
         });
         let notes = notes.chain(sleeps).chain(users);
         let notes: Vec<String> = notes.collect();

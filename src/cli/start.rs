@@ -1,5 +1,6 @@
 //! `gpuvine start`
 
+mod consent;
 mod notes;
 mod reader;
 mod settings;
@@ -29,9 +30,10 @@ use crate::client::progress::{Notice, TRY_AGAIN};
 use crate::clock;
 use crate::config::Config;
 use crate::config::machine::is_wsl;
+use crate::config::privacy::make_private;
 use crate::config::{Options, Paths, SYSTEM_DIR, SYSTEM_SOCKET};
 use crate::daemon::setup;
-use crate::doctor::{Finding, shutdown};
+use crate::doctor::{Finding, privacy, shutdown};
 use crate::model::compat::sentences::Sentence;
 use crate::model::time::{Duration, Instant};
 use crate::store::atomic_file;
@@ -69,6 +71,10 @@ pub(crate) struct Args {
     /// Restart the daemon if it runs, for example after a change of config.toml
     #[arg(long)]
     restart: bool,
+    /// Hide your whole home directory from the jobs of other users; only a machine that has joined
+    /// before 0.4 needs this
+    #[arg(long)]
+    private: bool,
     #[command(flatten)]
     options: Options,
 }
@@ -114,14 +120,18 @@ pub(crate) async fn run(
     if !setup::is_member(&paths) && running.is_none() {
         refuse_taken_ports(&config.listen, &args)?;
     }
+    let requires_isolation = consent::ask(&config, printer).await?;
     let user = become_member(&args, ticket.is_some(), &paths, printer).await?;
     if let Some(ticket) = ticket.as_ref().filter(|_| running.is_none()) {
         setup::join(&paths, ticket)?;
     }
     let has_new_variables = keep_variables(&paths, printer)?;
     let file = paths.dir.join("config.toml");
-    let before = settings::keep(&args.options, &file)?;
-    let is_changed = has_new_variables || before.is_some() || ticket.is_some();
+    let before = settings::keep(&args.options, requires_isolation, &file)?;
+    if args.private {
+        make_private(&paths.dir)?;
+    }
+    let is_changed = has_new_variables || before.is_some() || ticket.is_some() || args.private;
     let has_run = running.is_some();
     let mut started = None;
     match running {
@@ -373,7 +383,10 @@ fn words(running: &Running, is_new: bool) -> String {
         1 if is_new => {
             let has_sudo = Uid::effective().is_root() && std::env::var_os("SUDO_USER").is_some();
             let sudo = if has_sudo { "sudo " } else { "" };
-            format!("{name} runs in the background; to add a machine, run `{sudo}gpuvine invite`")
+            format!(
+                "{name} runs in the background; to add a machine, run \
+                 `{sudo}gpuvine invite --user NAME`"
+            )
         }
         // After a restart, it has not heard of the others yet.
         1 => format!("{name} runs in the background"),
@@ -384,15 +397,20 @@ fn words(running: &Running, is_new: bool) -> String {
 }
 
 async fn tell_of_node(running: &Running, config: Config, printer: &Printer) {
-    let (uid, nodes) =
-        (Uid::effective(), Client::new(&running.socket).nodes().await.unwrap_or_default());
+    let (uid, client) = (Uid::effective(), Client::new(&running.socket));
+    // This waits for the driver, because a machine's GPUs decide whose jobs run there.
+    let looking = || "looking for GPUs".into();
+    let _ = Notice::new(printer, false).during(looking, client.live_gpus()).await;
+    let nodes = client.nodes().await.unwrap_or_default();
     let name = || User::from_uid(uid).ok().flatten().map_or_else(|| uid.to_string(), |it| it.name);
     let account = (!uid.is_root()).then(name);
-    let guests = nodes
-        .iter()
-        .find(|node| node.me)
-        .and_then(|node| notes::guests(node, &config, account.as_deref()));
-    guests.inspect(|note| printer.message(note));
+    if let Some(node) = nodes.iter().find(|node| node.me) {
+        notes::guests(node, &config, account.as_deref()).inspect(|note| printer.message(note));
+        if let Some(Finding { found, fix, .. }) = privacy::of_node(node, &config) {
+            let how = fix.first().map(|fix| format!("; to prevent that: {fix}"));
+            printer.message(&format!("{found}{}", how.unwrap_or_default()));
+        }
+    }
     if running.manager == Manager::Systemd && config.gpus != "none" {
         let Finding { found, fix, .. } = shutdown::of_service(&config);
         fix.first().inspect(|_| printer.message(&format!("{found}: `gpuvine doctor` has the fix")));

@@ -4,15 +4,19 @@
 use serde::Deserialize;
 use serde::de::{Deserializer, Error as _};
 
+use super::privacy::PathSetting;
 use crate::model::time::Duration;
 
 /// The names of the fields of [`Extra`].
-pub(super) const KEYS: [&str; 8] = [
+pub(super) const KEYS: [&str; 11] = [
     "closed_accounts",
+    "hidden_paths",
     "hide_sessions",
     "keep_undelivered_for",
     "least_run_time",
     "mps",
+    "open_paths",
+    "require_isolation",
     "shutdown_grace",
     "task_group",
     "trust_accounts_of",
@@ -23,6 +27,8 @@ pub(super) const KEYS: [&str; 8] = [
 pub(crate) struct Extra {
     /// Whether `owner_accounts` includes accounts that cannot log in.
     pub(crate) closed_accounts: bool,
+    /// Further paths that the jobs of other users cannot see.
+    pub(crate) hidden_paths: Vec<PathSetting>,
     /// Whether `owner_accounts` hides `/run/user` from tasks. `None` means yes.
     pub(crate) hide_sessions: Option<bool>,
     /// When results and output are removed although their user has not got them.
@@ -33,6 +39,11 @@ pub(crate) struct Extra {
     pub(crate) least_run_time: Option<Duration>,
     /// Whether tasks with GPUs use NVIDIA's Multi-Process Service.
     pub(crate) mps: bool,
+    /// Paths that the jobs of other users can see, although they are in a hidden one.
+    pub(crate) open_paths: Vec<PathSetting>,
+    /// Whether only the owner's jobs run here if tasks cannot be isolated. `None` means no, and
+    /// lets `gpuvine start` ask.
+    pub(crate) require_isolation: Option<bool>,
     /// How long tasks may save their work when the machine shuts down.
     #[serde(deserialize_with = "some_duration")]
     pub(crate) shutdown_grace: Option<Duration>,

@@ -158,6 +158,12 @@ impl Node {
         node
     }
 
+    /// Lets the node's `allow_users` hold only while the machine has no GPUs and is not lent.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn mark_as_personal(&mut self) {
+        self.reporting.personal_users = self.report().allow_users.clone();
+    }
+
     /// The id of this node.
     pub fn id(&self) -> NodeId {
         self.me

@@ -10,6 +10,8 @@
 pub(crate) mod files;
 #[cfg(feature = "daemon")]
 pub(crate) mod offer;
+#[cfg(feature = "daemon")]
+pub(crate) mod owner;
 mod peers;
 #[cfg(feature = "daemon")]
 pub(crate) mod services;

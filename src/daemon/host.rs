@@ -7,4 +7,5 @@ pub(super) mod gpus;
 pub(super) mod isolation;
 pub(super) mod look_as;
 pub(super) mod memory;
+pub(super) mod privacy;
 pub(super) mod unix_users;

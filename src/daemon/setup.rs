@@ -12,6 +12,7 @@ use zeroize::Zeroizing;
 use crate::auth::{Credential, Grantee, MeshKey, Roles, Ticket, verify};
 use crate::clock;
 use crate::config::Paths;
+use crate::config::privacy::make_private;
 use crate::model::cbor;
 use crate::model::id::{MeshId, NodeId};
 use crate::model::signed::Key;
@@ -222,6 +223,10 @@ pub(super) fn mesh(paths: &Paths) -> Result<Option<String>> {
 
 fn write_mesh(paths: &Paths, mesh: &str) -> Result<()> {
     let path = paths.dir.join(MESH);
+    if !is_member(paths) {
+        make_private(&paths.dir)
+            .with_context(|| format!("cannot write to {}", paths.dir.display()))?;
+    }
     // Written last: without this file the node belongs to no mesh.
     atomic_file::replace(&path, format!("{mesh}\n").as_bytes())
         .with_context(|| format!("cannot write {}", path.display()))

@@ -139,7 +139,7 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     let (metrics, warning) = metrics::start(config.metrics, &inbox, &launcher.gpus).await;
     member.loaded.notes.extend(warning);
     let listener = listen(&config)?;
-    let node = node(&config, &member, &name, isolation)?;
+    let node = node(&config, &member, &name, isolation, &launcher)?;
     let admitted = node.is_admitted();
     let founder = user_limits::founder(&member.loaded.peers, &policy);
     let driver = EventLoop {

@@ -142,7 +142,7 @@ fn containers_of_root(machine: &Machine) -> Option<Finding> {
 }
 
 /// Lets a supervisor set up the namespaces of a task, in an empty folder.
-fn try_namespaces() -> Result<(), String> {
+pub(super) fn try_namespaces() -> Result<(), String> {
     let folder =
         std::env::temp_dir().join(format!("gpuvine-doctor-{:016x}", rand::random::<u64>()));
     let tasks = folder.join("tasks");

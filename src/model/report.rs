@@ -145,6 +145,12 @@ pub struct Report {
 /// The name that stands for all users without an own limit.
 pub const ALL_USERS: &str = "*";
 
+/// In `allow_users`, this ending lets a name also match accounts on other machines.
+pub(crate) const ON_ANY_MACHINE: &str = "@*";
+
+/// With this entry in `allow_users`, a node stores the jobs of all users without running them.
+pub(crate) const STORE_FOR_ALL: &str = "*:store";
+
 /// Most limits in one report.
 pub const USER_LIMITS_MAX: usize = 64;
 
@@ -202,7 +208,17 @@ impl Report {
     /// another machine.
     pub(crate) fn allows(&self, account_on: Option<NodeId>, user: &str) -> bool {
         let is_proven = account_on.is_none_or(|node| node == self.node);
-        self.allow_users.as_ref().is_none_or(|all| is_proven && all.iter().any(|it| it == user))
+        let matches = |entry: &String| match entry.strip_suffix(ON_ANY_MACHINE) {
+            Some(name) => name == user,
+            None => is_proven && entry == user,
+        };
+        self.allow_users.as_ref().is_none_or(|entries| entries.iter().any(matches))
+    }
+
+    /// Whether its owner lets the node hold a user's jobs. See [`Self::allows`] for the arguments.
+    pub(crate) fn stores_for(&self, account_on: Option<NodeId>, user: &str) -> bool {
+        self.allows(account_on, user)
+            || self.allow_users.iter().flatten().any(|entry| entry == STORE_FOR_ALL)
     }
 
     /// Whether the node may have GPUs that the report does not show.

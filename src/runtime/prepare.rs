@@ -25,7 +25,7 @@ pub(super) use self::beginning::Beginning;
 use self::image::Container;
 pub(crate) use self::image::GpuDriver;
 pub(crate) use self::packages::{
-    CUDA_FOR_CONDA, INSTALLER, UV_MIN, conda_name, find_installer, is_for_conda,
+    CUDA_FOR_CONDA, INSTALLER, UV_MIN, conda_name, find_installer, installers_of_user, is_for_conda,
 };
 use super::environment::Variable;
 use super::os::programs::{not_started, own_program};

@@ -13,6 +13,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 
 use super::environment::Variable;
+use super::hiding::Hiding;
 use super::os::account::Account;
 use super::os::processes::ForeignProcess;
 use super::storage::shared_data::SharedData;
@@ -96,6 +97,9 @@ pub(crate) struct Start {
     /// Whether the task may connect only to its own abstract Unix sockets.
     #[serde(default)]
     pub(crate) separates_sockets: bool,
+    /// What the task must not see, because its user is not the owner of the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) hiding: Option<Hiding>,
     /// Whether the task sees the pipes of MPS, and the shared memory of the node.
     #[serde(default)]
     pub(crate) uses_mps: bool,
@@ -148,6 +152,17 @@ pub(crate) struct Start {
 }
 
 impl Start {
+    /// See [`Hiding::is_strict`].
+    pub(super) fn hides_strictly(&self) -> bool {
+        self.hiding.as_ref().is_some_and(|hiding| hiding.is_strict)
+    }
+
+    /// Whether the supervisor ends with the task, because its control group or its separate sockets
+    /// would also restrict the next task.
+    pub(super) fn uses_up_supervisor(&self) -> bool {
+        self.machine.is_some() || self.separates_sockets && self.hides_strictly()
+    }
+
     /// Its data that is outside of the project on the user's machine, with its path there.
     pub(super) fn data_paths(&self) -> Vec<(&SharedData, std::path::PathBuf)> {
         let mut paths = self.command.options().data_paths;

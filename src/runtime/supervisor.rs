@@ -156,8 +156,7 @@ fn run_tasks(
         supervisor.control.send(&ToDaemon::Started);
         control = supervisor.run(&signals)?;
         open_files::allow(None);
-        if start.machine.is_some() {
-            // Its group is not used again.
+        if start.uses_up_supervisor() {
             return Ok(());
         }
         if let Some(sandbox) = &mut context.sandbox {

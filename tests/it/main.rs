@@ -59,6 +59,7 @@ mod notify;
 mod nvml;
 mod packages;
 mod pipelines;
+mod privacy;
 mod race;
 mod reading;
 mod relay;

@@ -52,11 +52,12 @@ pub(crate) fn laptop_options() -> [&'static str; 4] {
 /// The value of `--listen` for any ports of loopback, with TCP and QUIC.
 pub(crate) const LOOPBACK: &str = "/ip4/127.0.0.1/tcp/0,/ip4/127.0.0.1/udp/0/quic-v1";
 
-/// Starts a mesh of these nodes: name, user and GPUs.
+/// Starts a mesh of these nodes: name, user and GPUs. Each runs the jobs of all users.
 pub(crate) async fn mesh_of_users(nodes: &[(&str, &str, &str)]) -> Mesh {
     let mut mesh = Mesh::empty().unwrap();
     for (name, user, gpus) in nodes {
-        let mut node = Node::new(&program(), mesh.root(), name, &kind(gpus));
+        let options = [kind(gpus), vec!["--allow-users", "*"]].concat();
+        let mut node = Node::new(&program(), mesh.root(), name, &options);
         let ticket = match mesh.nodes.first() {
             Some(founder) => Some(founder.output(&["invite", "--user", user]).await.unwrap()),
             None => {

@@ -17,6 +17,11 @@ pub(super) fn guests(node: &NodeView, config: &Config, account: Option<&str>) ->
     }
     let whose = match &node.allow_users {
         Some(users) if users.is_empty() => return None,
+        Some(_) if config.allow_users.is_none() => {
+            return Some(
+                "only your own jobs run on this machine; --allow-users admits others".into(),
+            );
+        }
         Some(users) => messages::list(users),
         None => "all members".into(),
     };

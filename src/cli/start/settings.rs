@@ -11,7 +11,11 @@ use crate::model::time::Duration;
 use crate::store::atomic_file;
 
 /// Returns the text from before, if the file has changed.
-pub(super) fn keep(options: &Options, file: &Path) -> Result<Option<String>> {
+pub(super) fn keep(
+    options: &Options,
+    requires_isolation: Option<bool>,
+    file: &Path,
+) -> Result<Option<String>> {
     let before = match std::fs::read_to_string(file) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
         read => read.with_context(|| format!("cannot read {}", file.display()))?,
@@ -20,6 +24,9 @@ pub(super) fn keep(options: &Options, file: &Path) -> Result<Option<String>> {
     let unchanged = document.to_string();
     for (key, value) in values(options) {
         set(&mut document[key], value);
+    }
+    if let Some(answer) = requires_isolation {
+        set(&mut document["require_isolation"], answer.into());
     }
     for (key, value) in &options.labels {
         set(&mut document["labels"][key], value.into());
@@ -118,7 +125,8 @@ mod tests {
         };
         let wanted = Config::resolve(paths.clone(), options.clone()).unwrap();
         assert!(
-            keep(&options, &file).unwrap().is_some() && keep(&options, &file).unwrap().is_none()
+            keep(&options, None, &file).unwrap().is_some()
+                && keep(&options, None, &file).unwrap().is_none()
         );
         assert_eq!(Config::resolve(paths, Options::default()).unwrap(), wanted);
         let text = std::fs::read_to_string(&file).unwrap();

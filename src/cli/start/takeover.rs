@@ -119,6 +119,7 @@ async fn copy(from: &Path, reader: Reader, to: &Path, printer: &Printer) -> Resu
     {
         super::settings::keep(
             &Options { allow_upgrade: Some(false), ..Options::default() },
+            None,
             &settings,
         )?;
         printer

@@ -119,6 +119,8 @@ pub struct Reporting {
     has_seen_nvidia: bool,
     /// Part of the next report.
     pub(crate) loan: Option<Loan>,
+    /// The only users of a personal machine, unless the machine has GPUs or is lent.
+    pub(crate) personal_users: Option<Vec<String>>,
 }
 
 impl Reporting {
@@ -187,6 +189,7 @@ impl Reporting {
             is_on_with_gpus: facts.always_on.is_none(),
             has_seen_nvidia: false,
             loan: None,
+            personal_users: None,
         }
     }
 
@@ -270,6 +273,11 @@ impl Reporting {
         }
         self.mark_on_request(&mut next.gpus);
         next.set_loan(self.loan.as_ref());
+        if self.personal_users.is_some() {
+            // A server stays open to all users if its driver fails later.
+            self.personal_users.take_if(|_| !next.gpus.is_empty());
+            next.allow_users = self.personal_users.clone().filter(|_| self.loan.is_none());
+        }
         if self.is_on_with_gpus && !next.gpus.is_empty() {
             next.always_on = Some(true);
         }
@@ -346,6 +354,23 @@ mod tests {
         let effects = handle(&mut reporting, Input::Deadline, at);
         assert_eq!(effects, [Effect::Gossip(reporting.signed().clone())]);
         assert_eq!(reporting.deadline(), None);
+    }
+
+    #[test]
+    fn a_personal_machine_takes_other_users_while_it_is_lent_and_once_it_has_had_gpus() {
+        let mut reporting = reporting();
+        reporting.personal_users = Some(vec!["ada@*".into()]);
+        let laptop = Some(crate::model::id::NodeId([9; 32]));
+        let mut allowed_after = |loan, input| {
+            reporting.loan = loan;
+            handle(&mut reporting, input, T0);
+            ["ada", "bob"].map(|name| reporting.report.allows(laptop, name))
+        };
+        let lent = Some(Loan { owner: "ada".into(), is_open: true });
+        assert_eq!(allowed_after(lent, Input::Deadline), [true, true]);
+        assert_eq!(allowed_after(None, Input::Deadline), [true, false]);
+        assert_eq!(allowed_after(None, leases(1)), [true, true]);
+        assert_eq!(allowed_after(None, Input::Leases(Vec::new(), Vec::new())), [true, true]);
     }
 
     #[test]

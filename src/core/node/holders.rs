@@ -127,7 +127,7 @@ impl Node {
             let is_mandated = mandate_counts
                 && report.supports(Feature::Mandates)
                 && self.may_run_tasks(report.node);
-            let allows = |spec: &JobSpec| report.allows(spec.account_on(self.me), &spec.owner);
+            let allows = |spec: &JobSpec| report.stores_for(spec.account_on(self.me), &spec.owner);
             let knows_terms =
                 |spec: &JobSpec| report.supports(Feature::Preemption) || !spec.is_preemptible();
             report.supports(Feature::Holding)

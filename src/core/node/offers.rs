@@ -46,7 +46,8 @@ impl Node {
         let (report, bookings) = (self.report(), Bookings::new(&self.user_rules, offer.at));
         match job.owner_obstacle(report) {
             Some(Obstacle::NotAllowed(_)) => {
-                let why = format!("its owner does not allow jobs of {}", printable(&offer.owner));
+                let user = printable(&offer.owner);
+                let why = format!("its owner does not allow jobs of {user} (setting allow_users)");
                 Some(Refusal::CannotStart { why, elsewhere: true })
             }
             Some(_) => Some(Refusal::NotServing),

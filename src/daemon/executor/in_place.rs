@@ -23,6 +23,10 @@ impl Executor {
             return false;
         }
         let owner = from.user.as_deref().unwrap_or(owner);
+        let hiding = self.launcher.hidden_from((from.user.is_none().then_some(from.node), owner));
+        if hiding.is_some_and(|hiding| hiding.hides(&file)) {
+            return false;
+        }
         // Threads that hang in a dead file system must leave some for the jobs of others.
         let lane = self.launcher.directories.part(&format!("proofs of {}", from.node), 2);
         let look = async {

@@ -4,6 +4,7 @@ mod about;
 mod adoption;
 mod ahead;
 mod files;
+mod hiding;
 mod keys;
 mod orphans;
 mod preflight;
@@ -28,10 +29,13 @@ use super::disk_watch::DiskGuard;
 use super::gate::Gate;
 use super::lending::Lender;
 use super::local_tasks::{LocalTask, Table};
+use super::owner::user_of;
 use super::starting::Starting;
 use super::team::{self, Ports, Reached};
 use crate::config::Extra;
+use crate::daemon::host::privacy::Privacy;
 use crate::model::compat::task::Steps;
+use crate::runtime::os::abstract_sockets;
 use crate::spawn;
 
 use crate::core::executor::input::TaskInput;
@@ -87,6 +91,7 @@ pub(crate) struct Launcher {
     /// The name of this node.
     pub(crate) name: String,
     pub(crate) accounts: Accounts,
+    pub(crate) privacy: Privacy,
     pub(crate) keys: TaskKeys,
     /// Bytes kept of each output.
     pub(crate) output_max: u64,
@@ -232,6 +237,10 @@ impl Launcher {
         starting: &Starting,
     ) -> Result<Task, StartError> {
         let LocalOffer { mut offer, gpus, mut gpu_facts, user, notice, executor } = accepted;
+        let hiding = self.hidden_from(user_of(record.submitter, &record.owner));
+        if hiding.is_some_and(|hiding| hiding::hides_folder_of(hiding, &offer.command)) {
+            return Err(StartError::Refused(Refusal::NoDirectory));
+        }
         let (user, cache_user) = self.runs_as(record, user).await.map_err(StartError::Refused)?;
         let wanted = Wanted {
             task: record.task,
@@ -247,6 +256,7 @@ impl Launcher {
         let files::Given { project, data, live, mut notices } =
             given.map_err(StartError::Refused)?;
         notices.extend(notice);
+        notices.extend(hiding.and_then(|hiding| self.hiding_notice(hiding, &offer)));
         let cache = match offer.command.needs_installation() {
             true => {
                 let cache = self.files.cache(&cache_user, user.account.clone()).await;
@@ -255,8 +265,9 @@ impl Launcher {
             }
             false => None,
         };
-        let has_home = offer.command.env.iter().any(|(name, _)| name == b"HOME")
-            || self.accounts.is_at_home(&offer.owner, &user);
+        let is_strict = hiding.is_some_and(|hiding| hiding.is_strict);
+        let is_at_home = !is_strict && self.accounts.is_at_home(&offer.owner, &user);
+        let has_home = is_at_home || offer.command.env.iter().any(|(name, _)| name == b"HOME");
         let home = match has_home {
             true => None,
             false => {
@@ -272,7 +283,16 @@ impl Launcher {
         let task = record.task;
         gpu_facts.files.take_if(|_| !self.hides_gpus || !self.backend.supervisors.isolates());
         let spec = self.spec(record, (&gpus, gpu_facts), offer, &user, team.as_ref()).await;
-        let start = Start { cache, home, data, live, notices, home_confirmed: confirmed, ..spec };
+        let mut start =
+            Start { cache, home, data, live, notices, home_confirmed: confirmed, ..spec };
+        start.hiding = hiding.cloned();
+        if let Some(hiding) = start.hiding.as_mut().filter(|_| is_at_home) {
+            // Programs create and rename much in their `$HOME`, which a mirror would delay or
+            // refuse.
+            hiding.mirrored.clear();
+        }
+        // An X server also listens on an abstract socket.
+        start.separates_sockets |= is_strict && !start.uses_mps && abstract_sockets::can_separate();
         self.ports.hand_over(task);
         self.backend.start(task, about, start, project).await
     }

@@ -23,6 +23,11 @@ pub(super) struct Owner {
     pub(super) refusal: Option<Refusal>,
 }
 
+/// Without a submitter, the name is that of an account on an unknown node.
+pub(super) fn user_of(submitter: Option<Submitter>, name: &str) -> User<&str> {
+    (submitter.map_or(Some(NodeId([0; 32])), Submitter::account_on), name)
+}
+
 impl Owner {
     /// `recognize` checks the credential of a node, and returns its rights and its user.
     pub(super) fn of(
@@ -56,9 +61,8 @@ impl Owner {
         }
     }
 
-    /// Without a submitter, the name is that of an account on an unknown node.
     pub(super) fn user(&self) -> User<&str> {
-        (self.submitter.map_or(Some(NodeId([0; 32])), Submitter::account_on), &self.name)
+        user_of(self.submitter, &self.name)
     }
 
     /// A job that was submitted on this node. Without a user in its membership, the name of an

@@ -16,6 +16,7 @@ use crate::model::compat::sentences::Sentence;
 use crate::model::enforced::Enforced;
 use crate::model::id::MeshId;
 use crate::runtime::os::abstract_sockets;
+use crate::runtime::os::mount_table::{self, Mount};
 use crate::runtime::{Account, ControlGroups, SupervisorPool};
 
 /// Part of the system-wide configuration of `ssh`.
@@ -163,26 +164,17 @@ fn ways_out() -> impl Iterator<Item = PathBuf> {
     [sessions, tmux].into_iter().chain(runtime)
 }
 
-/// Other paths under which the state folder is mounted: some systems mount `/home` twice.
-fn elsewhere(dir: &Path) -> Vec<PathBuf> {
+/// Other paths under which a folder is mounted: some systems mount `/home` twice.
+pub(super) fn elsewhere(dir: &Path) -> Vec<PathBuf> {
     let Ok(dir) = dir.canonicalize() else { return Vec::new() };
     let id = |path: &Path| std::fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
     let same = |place: &Path| place != dir && id(place).is_some() && id(place) == id(&dir);
-    let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    // Fields 4 and 5 of proc_pid_mountinfo(5): the root of the mount within its file system, and
-    // the mount point.
-    let mounts: Vec<(&Path, &Path)> = mounts
-        .lines()
-        .filter_map(|line| {
-            let mut fields = line.split(' ').skip(3).map(Path::new);
-            fields.next().zip(fields.next())
-        })
-        .collect();
-    let within = |(root, at): &(&Path, &Path)| Some(root.join(dir.strip_prefix(at).ok()?));
+    let mounts = mount_table::read().unwrap_or_default();
+    let within = |mount: &Mount| Some(mount.root.join(dir.strip_prefix(&mount.point).ok()?));
     let inside: BTreeSet<PathBuf> = mounts.iter().filter_map(within).collect();
-    let seen = |(root, at): &(&Path, &Path)| {
-        let rest = inside.iter().filter_map(|folder| folder.strip_prefix(root).ok());
-        rest.map(|rest| at.join(rest)).collect::<Vec<_>>()
+    let seen = |mount: &Mount| {
+        let rest = inside.iter().filter_map(|folder| folder.strip_prefix(&mount.root).ok());
+        rest.map(|rest| mount.point.join(rest)).collect::<Vec<_>>()
     };
     let places: BTreeSet<PathBuf> = mounts.iter().flat_map(seen).collect();
     places.into_iter().filter(|place| same(place)).collect()

@@ -15,6 +15,7 @@ use crate::daemon::host::accounts::Accounts;
 use crate::daemon::host::disk;
 use crate::daemon::host::gpus::Gpus;
 use crate::daemon::host::isolation::isolate;
+use crate::daemon::host::privacy::Privacy;
 use crate::daemon::inbox::Inbox;
 use crate::daemon::watch::history::History;
 use crate::fs::lane::Lane;
@@ -47,6 +48,7 @@ pub(super) async fn launcher(
     let mut accounts = Accounts::new(config, &extra, member.key.id(), member.own.user())?;
     let isolation =
         isolate((config, &extra), member.mesh, &backend.supervisors, &mut accounts).await;
+    let privacy = Privacy::new(&config.paths.dir, &extra, member.key.id(), member.own.user())?;
     let (table, (wanted_in, wanted)) = (Table::default(), mpsc::channel(1));
     let launcher = Launcher {
         backend,
@@ -66,6 +68,7 @@ pub(super) async fn launcher(
         me: member.key.id(),
         name: name.to_owned(),
         accounts,
+        privacy,
         keys: TaskKeys::new(&member.seed, member.own.user()),
         output_max: config.output_max_bytes,
         grace: config.kill_grace,

@@ -11,13 +11,15 @@ use crate::core::mesh::election;
 use crate::core::mesh::reporting::Facts;
 use crate::core::node::{self, Node};
 use crate::core::policy::Rights;
+use crate::core::policy::owner::NodeOwner;
+use crate::daemon::executor::launch::Launcher;
 use crate::daemon::host::isolation::enforced;
 use crate::daemon::host::memory::{cpus, memory};
 use crate::daemon::mesh::members;
 use crate::daemon::mesh::user_limits;
 use crate::daemon::setup;
 use crate::model::order::Order as _;
-use crate::model::report::{ALL_USERS, ALLOWED_USERS_MAX};
+use crate::model::report::{ALL_USERS, ALLOWED_USERS_MAX, STORE_FOR_ALL};
 use crate::model::text::{NAME_RULE, is_name, printable};
 use crate::model::time::Duration;
 
@@ -26,6 +28,7 @@ pub(super) fn node(
     member: &Identity,
     name: &str,
     isolation: Option<String>,
+    launcher: &Launcher,
 ) -> Result<Node> {
     let Identity { key, own, loaded, .. } = member;
     // The first addresses are dialled first. Each node begins with other servers.
@@ -45,6 +48,14 @@ pub(super) fn node(
     bootstrap.dedup();
     // If no other members are known, there is no existing controller to wait for.
     let listen = if bootstrap.is_empty() { Duration::ZERO } else { election::LISTEN };
+    let reports = members::expected(&loaded.peers, clock::wall());
+    let own_report = reports.iter().find(|report| report.signer() == key.id());
+    let had_gpus = own_report.is_some_and(|report| !report.value().gpus.is_empty());
+    let owner_only = owner_only(config, launcher, had_gpus);
+    let allow_users = match owner_only {
+        Some(when) => Some(users_of_owner(config, &launcher.privacy.owner, when)),
+        None => allowed_users(config)?,
+    };
     let node = node::Config {
         key: key.clone(),
         incarnation: loaded.incarnation,
@@ -64,7 +75,7 @@ pub(super) fn node(
             enforced: enforced(config, isolation.as_deref()),
             isolation,
             always_on: config.always_on.or_else(always_on::guess),
-            allow_users: allowed_users(config)?,
+            allow_users,
             gpus_per_user: user_limits::allowed(&config.gpus_per_user, key.id(), own.rights())
                 .unwrap_or_default(),
         },
@@ -74,13 +85,50 @@ pub(super) fn node(
             .iter()
             .map(|(node, peer)| (*node, peer.addresses.clone()))
             .collect(),
-        reports: members::expected(&loaded.peers, clock::wall()),
+        reports,
         seed: *setup::random()?,
         listen,
         tasks_max: config.tasks_max,
         keep_jobs: config.keep_jobs,
     };
-    Ok(Node::new(node, clock::now()))
+    let mut node = Node::new(node, clock::now());
+    if owner_only == Some(OwnerOnly::WithoutGpus) {
+        node.mark_as_personal();
+    }
+    Ok(node)
+}
+
+/// When a node without the setting `allow_users` runs only the jobs of its owner.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OwnerOnly {
+    Always,
+    WithoutGpus,
+}
+
+fn owner_only(config: &Config, launcher: &Launcher, had_gpus: bool) -> Option<OwnerOnly> {
+    let owner = &launcher.privacy.owner;
+    // Without a user in its ticket, a daemon of root serves all accounts of its machine.
+    let has_owner = owner.user.is_some() || !rustix::process::geteuid().is_root();
+    if config.allow_users.is_some() || !has_owner {
+        return None;
+    }
+    if launcher.extra.require_isolation == Some(true) && !launcher.backend.supervisors.isolates() {
+        return Some(OwnerOnly::Always);
+    }
+    (owner.is_private && always_on::is_personal() && !had_gpus).then_some(OwnerOnly::WithoutGpus)
+}
+
+fn users_of_owner(config: &Config, owner: &NodeOwner, when: OwnerOnly) -> Vec<String> {
+    let mut users = match when {
+        // Without isolation, an account with the same name on another machine would get the keys.
+        OwnerOnly::Always => vec![owner.name().to_owned()],
+        OwnerOnly::WithoutGpus => owner.allowed_users(),
+    };
+    // With `--always-on true`, the owner offers to manage jobs while laptops are off.
+    users.extend((config.always_on == Some(true)).then(|| STORE_FOR_ALL.to_owned()));
+    // Other nodes would drop a report with a name that is not valid.
+    users.retain(|user| is_name(user));
+    users
 }
 
 /// The setting `allow_users`. Other nodes would drop a report with names that are not valid.

@@ -100,6 +100,7 @@ impl Backend for ProcessBackend {
         in_time(files.create_folder(task, about, project)).await.map_err(failed)?;
         let contact_limit = start.command.contact_limit;
         let (is_limited, can_enter) = (start.machine.is_some(), start.adopted.is_none());
+        let is_reusable = !start.uses_up_supervisor();
         let start = frame(&ToSupervisor::Start(Box::new(start)));
         let Some(begun) = self.hand_over(task, &start, is_limited).await else {
             return Err(StartError::Late(Task::orphan(task, folder)));
@@ -107,7 +108,7 @@ impl Backend for ProcessBackend {
         let refusal = match begun {
             Ok((supervisor, ToDaemon::Started)) => {
                 files.prepare_folder();
-                let pool = (!is_limited).then(|| Arc::clone(supervisors));
+                let pool = is_reusable.then(|| Arc::clone(supervisors));
                 // It is of this version.
                 let greeting = Greeting {
                     stdin: (0, 0),

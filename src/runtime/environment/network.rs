@@ -14,7 +14,7 @@ use super::Variable;
 const PROXIES: [&str; 4] = ["http_proxy", "https_proxy", "all_proxy", "no_proxy"];
 
 /// Variables that name files of the node with certificates.
-pub(in crate::runtime) const CERTIFICATES: [&str; 4] =
+pub(crate) const CERTIFICATES: [&str; 4] =
     ["SSL_CERT_FILE", "SSL_CERT_DIR", "CURL_CA_BUNDLE", "REQUESTS_CA_BUNDLE"];
 
 /// The names of all these variables.

@@ -25,7 +25,7 @@ use toml::{Table, Value};
 
 pub(crate) use self::conda::conda_name;
 use self::installers::Installer;
-pub(crate) use self::installers::{INSTALLER, UV_MIN, find_installer};
+pub(crate) use self::installers::{INSTALLER, UV_MIN, find_installer, installers_of_user};
 use self::kept::{Inventory, Key};
 use super::places::InstallFolder;
 use super::python::Python;

@@ -7,13 +7,15 @@
 //! Data that the task reads is mounted in its private folder. The supervisor accesses the real
 //! state folder through a descriptor that it opened before. A task can open only the device files
 //! of its own GPUs (`gpu_files.rs`), has its own `/tmp` (`private.rs`), and finds its project at
-//! the user's path (`project_path.rs`). Its login shells keep its `PATH` (`profile.rs`).
+//! the user's path (`project_path.rs`). Its login shells keep its `PATH` (`profile.rs`). The
+//! files of the node's owner are hidden from the tasks of other users (`covers.rs`).
 //!
 //! Each task gets a copy of the supervisor's mount namespace, so all its mounts end at once.
 //!
 //! Without root, a user namespace gives the permission to do this. Tasks lose that permission when
 //! they are executed, and mounts in their own namespaces cannot uncover anything (`MNT_LOCKED`).
 
+mod covers;
 mod gpu_files;
 mod mirror;
 mod mounts;
@@ -33,11 +35,10 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::unistd::ForkResult;
-use rustix::fs::{
-    AtFlags, CWD, Mode, OFlags, StatVfsMountFlags, mkdirat, openat, statvfs, unlinkat,
-};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, mkdirat, openat, unlinkat};
 use rustix::process::{DumpableBehavior, fchdir, set_dumpable_behavior, umask};
 
+use self::covers::Covers;
 pub(super) use self::gpu_files::hide_other_gpus;
 use self::mirror::Mirror;
 pub(super) use self::names::add_missing as add_missing_names;
@@ -237,10 +238,21 @@ impl Sandbox {
         names::show(start)
     }
 
-    /// Gives the task its own `/tmp` and `/dev/shm`. Returns whether `/tmp` is its own.
+    /// Hides the files of the node's owner, and gives the task its own `/tmp` and `/dev/shm`.
+    /// Returns whether `/tmp` is its own.
     pub(super) fn make_private(&mut self, start: &Start) -> io::Result<bool> {
         let mut needed = private::named_paths(start);
         needed.extend([self.state.clone(), start.folder().to_owned()]);
+        if let Some(hiding) = &start.hiding {
+            let state = start.tasks().parent().unwrap_or(&self.state);
+            let covers = Covers::new(hiding, [state, &self.state]);
+            covers.mount(&mut self.mirrors)?;
+            let folders = private::FOLDERS.map(Path::new);
+            // The whole folder would also show the sockets that the owner creates later.
+            needed.retain(|path| !hiding.is_strict || !folders.contains(&path.as_path()));
+            needed.extend(hiding.open.iter().map(|open| open.path.clone()));
+            folders.iter().try_for_each(|folder| covers.hide_temporary(folder, &needed))?;
+        }
         let is_private = private::cover_shared(start, needed)?;
         if !is_private {
             self.mount(start, &start.folder().join(TEMPORARY))?;
@@ -327,13 +339,8 @@ fn mount_read_only(from: &Path, to: &Path) -> io::Result<()> {
     let none = None::<&str>;
     mount(Some(from), to, none, MsFlags::MS_BIND, none)
         .map_err(with_context("cannot mount data"))?;
-    let mut flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
-    flags |= MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-    if statvfs(to)?.f_flag.contains(StatVfsMountFlags::NOEXEC) {
-        // Without root, it cannot be taken away.
-        flags |= MsFlags::MS_NOEXEC;
-    }
-    mount(none, to, none, flags, none).map_err(with_context("cannot protect data"))
+    mounts::make_read_only(to)
+        .map_err(|error| io::Error::other(format!("cannot protect data: {error}")))
 }
 
 /// Makes these folders appear empty. Returns those that do not exist: they come and go with

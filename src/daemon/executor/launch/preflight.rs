@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::hiding::hides_folder_of;
 use super::{DIRECTORY_FOUND_WITHIN, Launcher};
 use crate::daemon::executor::owner::Owner;
 use crate::daemon::executor::{Caller, Executor, ForServices};
@@ -51,7 +52,10 @@ impl Executor {
         }
         let lane = launcher.directories.part(&format!("proofs of {}", caller.node), OF_HOME_MAX);
         let runs_as = launcher.accounts.of(name, &owner.cache_user, &launcher.files).await.ok();
-        if lacks(&offer.command, runs_as, &lane).await {
+        let hiding = launcher.hidden_from(owner.user());
+        if hiding.is_some_and(|hiding| hides_folder_of(hiding, &offer.command))
+            || lacks(&offer.command, runs_as, &lane).await
+        {
             return Some(Refusal::NoDirectory);
         }
         let task = offer.grant.value().attempt_id().task(0);

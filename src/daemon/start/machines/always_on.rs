@@ -32,7 +32,7 @@ fn has_battery(supplies: &Path) -> bool {
 }
 
 /// Whether this is somebody's desktop: its daemon is a user's own, or it has a graphical login.
-fn is_personal() -> bool {
+pub(super) fn is_personal() -> bool {
     !rustix::process::geteuid().is_root() || Path::new(DISPLAY_MANAGER).exists()
 }
 

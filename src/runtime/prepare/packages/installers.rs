@@ -54,6 +54,12 @@ pub(crate) fn find_installer(
     found.find(|file| installer.too_old(file, account).is_none())
 }
 
+/// Where a user may have installers, relative to the home directory.
+pub(crate) fn installers_of_user() -> impl Iterator<Item = PathBuf> {
+    let names = [Installer::Uv, Installer::Micromamba, Installer::Pixi].map(Installer::name);
+    OF_USER.into_iter().flat_map(move |folder| names.map(|name| Path::new(folder).join(name)))
+}
+
 /// The folders in which installers are looked for.
 fn folders(path: Option<&OsStr>, home: Option<&OsStr>) -> Vec<PathBuf> {
     let of_user = home.into_iter().flat_map(|home| OF_USER.map(|it| Path::new(home).join(it)));

@@ -1,4 +1,4 @@
-//! Adds a path to a folder of the node, for one task only.
+//! Adds a path to a folder of the node or leaves entries out, for one task only.
 //!
 //! The task sees a folder of its own in that place. Each entry of the real folder is mounted in it,
 //! so the files below are those of the node. What the task creates directly in the mirror is copied
@@ -8,12 +8,12 @@ use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use nix::mount::{MsFlags, mount};
-use rustix::fs::{FsWord, fstatfs};
+use rustix::fs::{Access, AtFlags, FsWord, accessat, fstatfs};
 use rustix::process::{chroot, fchdir};
 
 use super::mounts::{bind, give, make_own, path_of, show_entry};
@@ -40,16 +40,35 @@ pub(super) struct Rights {
     pub(super) create: bool,
 }
 
+impl Rights {
+    /// Unlike opening, this ignores the capabilities that a supervisor has in its user namespace.
+    pub(super) fn in_folder(folder: &OwnedFd) -> Self {
+        let may = |access| accessat(folder, ".", access, AtFlags::empty()).is_ok();
+        Self {
+            enter: may(Access::EXEC_OK),
+            list: may(Access::READ_OK),
+            create: may(Access::WRITE_OK),
+        }
+    }
+}
+
 /// A mirror that was mounted.
 #[derive(Debug)]
 pub(super) struct Mirror {
     /// The real folder, and whether the task's user may create files in it.
     pub(super) place: PathBuf,
     is_writable: bool,
+    /// The device and the inode of the real folder.
+    id: (u64, u64),
     /// The mirror without its mounts, among the task's scratch folders.
     pub(super) folder: PathBuf,
-    /// The entries of the real folder.
+    /// The entries of the real folder, in order.
     shown: Vec<OsString>,
+    /// The links among those entries, with their targets. A link is no mount, so a task can replace
+    /// it.
+    links: Vec<(OsString, PathBuf)>,
+    /// The names that are never copied back.
+    hidden: Vec<OsString>,
     /// The paths that were added.
     added: Vec<PathBuf>,
 }
@@ -65,11 +84,43 @@ impl Mirror {
         number: usize,
     ) -> io::Result<Self> {
         let shown = if rights.enter { entries(real, &place)? } else { Vec::new() };
-        let mirror = scratch(&format!("{MIRROR}-{number}"))?;
-        bind(&mirror, &mirror)?;
+        let mirror = new_folder(number)?;
         make_way(&mirror, &added, content, account)?;
         bind(content, &mirror.join(&added))?;
+        let mirror = Self::fill((real, place), rights, (mirror, shown), account)?;
+        Ok(Self { added: vec![added], ..mirror })
+    }
+
+    /// Covers a folder with a mirror in which the `hidden` names never lead to the real folder,
+    /// even if they are created there later. Returns `None` if the folder cannot have a mirror.
+    pub(super) fn without(
+        folder: &Path,
+        hidden: Vec<OsString>,
+        number: usize,
+    ) -> io::Result<Option<Self>> {
+        let Ok(real) = open_folder(folder) else { return Ok(None) };
+        let Ok(mut shown) = entries(&real, folder) else { return Ok(None) };
+        // A hidden file stays with its cover, so that `. ~/.bashrc` does not fail.
+        shown.retain(|name| !hidden.contains(name) || !folder.join(name).is_dir());
+
+        let (place, rights) = (folder.canonicalize()?, Rights::in_folder(&real));
+        let mirror = Self::fill((&real, place), rights, (new_folder(number)?, shown), None)?;
+        Ok(Some(Self { hidden, ..mirror }))
+    }
+
+    /// Mounts the `shown` entries in the new folder `mirror`, and moves that over the real folder.
+    fn fill(
+        (real, place): (&OwnedFd, PathBuf),
+        rights: Rights,
+        (mirror, shown): (PathBuf, Vec<OsString>),
+        account: Option<&Account>,
+    ) -> io::Result<Self> {
+        let found = fs::metadata(path_of(real))?;
+        let id = (found.dev(), found.ino());
         shown.iter().try_for_each(|name| show_entry(real, name, &mirror))?;
+        let with_target =
+            |name: &OsString| Some((name.clone(), mirror.join(name).read_link().ok()?));
+        let links = shown.iter().filter(|_| rights.create).filter_map(with_target).collect();
         match rights {
             Rights { create: true, .. } => give(&mirror, account, 0o755)?,
             Rights { enter: true, list: false, .. } => give(&mirror, None, 0o111)?,
@@ -84,7 +135,16 @@ impl Mirror {
             fchdir(task)?;
             changed?;
         }
-        Ok(Self { place, is_writable: rights.create, folder: mirror, shown, added: vec![added] })
+        Ok(Self {
+            place,
+            is_writable: rights.create,
+            id,
+            folder: mirror,
+            shown,
+            links,
+            hidden: Vec::new(),
+            added: Vec::new(),
+        })
     }
 
     /// Another path was added to it.
@@ -119,9 +179,19 @@ impl Mirror {
             .flat_map(|it| it.ancestors())
             .for_each(|folder| _ = fs::remove_dir(folder));
         let mut new = names(Path::new("."))?;
-        new.retain(|name| self.shown.binary_search(name).is_err());
+        let is_replaced = |name: &OsString| {
+            let link = self.links.iter().find(|(link, _)| link == name);
+            link.is_some_and(|(_, target)| fs::read_link(name).ok().as_ref() != Some(target))
+        };
+        new.retain(|name| self.shown.binary_search(name).is_err() || is_replaced(name));
+        new.retain(|name| !self.hidden.contains(name));
         if new.is_empty() {
             return Ok(());
+        }
+        // Without the task's mounts, the path may lead to a folder that was hidden from the task.
+        let found = fs::metadata(real)?;
+        if (found.dev(), found.ino()) != self.id {
+            return Err(io::Error::other("the node has another directory there"));
         }
         let mut copy = Command::new("cp");
         // Another job may have created a file with the same name meanwhile.
@@ -133,6 +203,12 @@ impl Mirror {
             false => Err(io::Error::other(said.lines().next().unwrap_or_default())),
         }
     }
+}
+
+/// Creates the folder of a mirror, as a mount that can be moved.
+fn new_folder(number: usize) -> io::Result<PathBuf> {
+    let folder = scratch(&format!("{MIRROR}-{number}"))?;
+    bind(&folder, &folder).map(|()| folder)
 }
 
 /// The names in a folder of the node, in order.

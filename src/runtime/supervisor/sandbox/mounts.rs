@@ -9,7 +9,10 @@ use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MsFlags, mount};
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, StatxFlags, openat, readlinkat, statx};
+use rustix::fs::{
+    AtFlags, FileType, Mode, OFlags, StatVfsMountFlags, StatxFlags, openat, readlinkat, statvfs,
+    statx,
+};
 
 use crate::runtime::os::account::Account;
 
@@ -37,6 +40,17 @@ pub(super) fn type_of(file: &OwnedFd) -> io::Result<FileType> {
 /// Makes a file or a folder visible in another place, with all mounts in it.
 pub(super) fn bind(from: &Path, to: &Path) -> io::Result<()> {
     Ok(mount(Some(from), to, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?)
+}
+
+/// Makes one mount read-only.
+pub(super) fn make_read_only(point: &Path) -> io::Result<()> {
+    let mut flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
+    flags |= MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    if statvfs(point).is_ok_and(|found| found.f_flag.contains(StatVfsMountFlags::NOEXEC)) {
+        // Without root, it cannot be taken away.
+        flags |= MsFlags::MS_NOEXEC;
+    }
+    Ok(mount(None::<&str>, point, None::<&str>, flags, None::<&str>)?)
 }
 
 /// Makes an entry of a folder visible under the same name in another folder, which is new. Does

@@ -20,6 +20,9 @@ use crate::runtime::storage::task_folders::{SHORT_PATHS, TEMPORARY};
 
 const SHARED_MEMORY: &str = "/dev/shm";
 
+/// The folders of which a task gets its own.
+pub(super) const FOLDERS: [&str; 2] = [SHORT_PATHS, SHARED_MEMORY];
+
 /// The pipes of NVIDIA's Multi-Process Service. Its clients also share memory with its server.
 const MPS: &str = "/tmp/nvidia-mps/control";
 

@@ -9,10 +9,10 @@ use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
 use std::path::{Component, Path, PathBuf};
 
-use rustix::fs::{Access, AtFlags, CWD, FileType, accessat};
+use rustix::fs::{CWD, FileType};
 
 use super::mirror::{Mirror, Rights, make_way};
-use super::mounts::{bind, open_entry, path_of, type_of};
+use super::mounts::{bind, make_read_only, open_entry, path_of, type_of};
 use crate::runtime::protocol::Start;
 
 use crate::runtime::storage::task_folders::{SHORT_PATHS, TEMPORARY};
@@ -67,7 +67,11 @@ pub(super) fn show(
     };
     let account = start.account.as_ref();
     let reached = account.map_or_else(look, |account| account.call(look).flatten())?;
-    let Reached { folder, path, missing, rights } = reached;
+    let Reached { folder, path, missing, mut rights } = reached;
+    // A mirror is copied back without the task's mounts, so a link could lead the copy to hidden
+    // files.
+    let must_not_write = rights.create && start.hides_strictly();
+    rights.create &= !must_not_write;
     if missing.as_os_str().is_empty() {
         return bind(copy, &path_of(&folder));
     }
@@ -89,8 +93,9 @@ pub(super) fn show(
         None => {
             let mirror =
                 Mirror::mount((&folder, path), rights, (copy, missing), account, mirrors.len())?;
+            let protected = if must_not_write { make_read_only(&mirror.place) } else { Ok(()) };
             mirrors.push(mirror);
-            Ok(())
+            protected
         }
     }
 }
@@ -138,10 +143,8 @@ fn without_links(path: &Path) -> PathBuf {
 fn reach(path: &Path, is_file: bool) -> io::Result<Reached> {
     let mut folder = open_entry(CWD, OsStr::new("/"))?;
     let mut passed = PathBuf::from("/");
-    // Unlike opening, this ignores the capabilities that a supervisor has in its user namespace.
-    let may = |folder: &OwnedFd, access| accessat(folder, ".", access, AtFlags::empty()).is_ok();
     for name in path.iter().skip(1) {
-        if !may(&folder, Access::EXEC_OK) {
+        if !Rights::in_folder(&folder).enter {
             break;
         }
         let is_at_file = is_file && passed.join(name) == path;
@@ -158,11 +161,7 @@ fn reach(path: &Path, is_file: bool) -> io::Result<Reached> {
         }
         passed.push(name);
     }
-    let rights = Rights {
-        enter: may(&folder, Access::EXEC_OK),
-        list: may(&folder, Access::READ_OK),
-        create: may(&folder, Access::WRITE_OK),
-    };
+    let rights = Rights::in_folder(&folder);
     let missing = path.strip_prefix(&passed).map_err(io::Error::other)?.to_owned();
     Ok(Reached { folder, path: passed, missing, rights })
 }
