@@ -13,8 +13,8 @@
 //! standbys is not enough, and a new node with a higher rank does not replace it, unless only the
 //! new node is always on. A node that has just started listens before it claims.
 //!
-//! Invariants: the followed term only grows; a term is on disk before it is claimed; a guest claims
-//! no term.
+//! Invariants: the followed term only grows, except on a guest whose controller is expelled; a term
+//! is on disk before it is claimed; a guest claims no term.
 
 mod machine;
 mod terms;

@@ -53,7 +53,9 @@ impl Node {
         turn: &mut Turn<'_>,
     ) {
         if self.peer_rights.insert(node, rights, user) {
-            if rights != Rights::NONE {
+            if rights == Rights::NONE {
+                self.tell_election(election::Input::Expelled(node), turn);
+            } else {
                 self.on_job_input(jobs::Input::NodeReadmitted(node), turn);
             }
             self.controller.review_requests(node);

@@ -52,6 +52,8 @@ pub enum Input {
     DialFailed(NodeId),
     /// A node is dead.
     Down(NodeId),
+    /// A node has lost its membership, so its claims are dropped from now on.
+    Expelled(NodeId),
     /// A claim arrived by gossip.
     Heard(Signed<Claim>),
     /// A node is leaving.
@@ -216,6 +218,7 @@ impl Election {
             Input::Deadline => self.on_deadline(now),
             Input::DialFailed(node) => self.on_dial_failed(node, now),
             Input::Down(node) => self.on_down(node),
+            Input::Expelled(node) => self.on_expelled(node, out),
             Input::Heard(claim) => self.on_claim(None, claim, out),
             Input::Left(node) => self.on_left(node),
             Input::Linked(node) => self.on_linked(node, now, out),
@@ -252,6 +255,18 @@ impl Election {
         self.links.remove(&node);
         if self.is_leading(node) && self.lost.is_none() {
             self.lost = Some(Why::Dead { before: node });
+        }
+    }
+
+    /// A guest forgets the claim of an expelled controller. The other nodes may never have heard of
+    /// that term, and the guest cannot claim a higher one, so it has to accept their lower term.
+    fn on_expelled(&mut self, node: NodeId, out: &mut Outbox<Effect>) {
+        if !self.is_guest || !self.is_leading(node) {
+            return;
+        }
+        self.followed = None;
+        for peer in self.links.iter().filter(|peer| **peer != node) {
+            out.push(Effect::Send(*peer, Message::Ping { seq: self.watch.seq, follows: None }));
         }
     }
 

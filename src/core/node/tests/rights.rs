@@ -106,6 +106,28 @@ fn a_guest_without_a_network_claims_no_term_and_finds_its_controller_again() {
     }
 }
 
+#[test]
+fn a_guest_returns_to_a_lower_term_when_its_controller_is_expelled() {
+    let mut mesh = Mesh::new(&[1]);
+    let (server, guest, expelled) = (mesh.ids[0], key(1).id(), key(2));
+    let rights = Rights { submit: true, ..Rights::NONE };
+    mesh.nodes.insert(guest, Node::new(Config { rights, ..config(1, None) }, mesh.now));
+    mesh.ids.push(guest);
+    mesh.input(server, Input::Recognized(guest, rights, None));
+    mesh.input(server, Input::Recognized(expelled.id(), Rights::NONE, None));
+    link(&mut mesh, server, guest);
+
+    let claim = Claim { term: Term(9), why: Why::NoController };
+    mesh.input(guest, Input::Gossiped(Gossip::Claim(expelled.sign(claim))));
+    assert_eq!(mesh.nodes[&guest].election().controller(), Some(expelled.id()));
+
+    mesh.input(guest, Input::Recognized(expelled.id(), Rights::NONE, None));
+    mesh.submit(1, 1, 1);
+    mesh.run(Duration::from_secs(1));
+    assert_eq!(mesh.nodes[&guest].election().controller(), Some(server));
+    assert_eq!(mesh.running.len(), 1);
+}
+
 fn link(mesh: &mut Mesh, one: NodeId, other: NodeId) {
     mesh.input(one, Input::Linked(other));
     mesh.input(other, Input::Linked(one));
