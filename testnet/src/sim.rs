@@ -11,6 +11,7 @@ pub(crate) mod disk;
 pub(crate) mod invariants;
 pub(crate) mod liveness;
 pub(crate) mod machine;
+pub(crate) mod members;
 pub(crate) mod meshes;
 pub(crate) mod network;
 pub(crate) mod options;
@@ -32,6 +33,7 @@ pub(crate) fn run(options: Options, keep_trace: bool, sabotage: Option<Sabotage>
     let mut world = World::new(options, keep_trace);
     // Other sabotages would keep the mesh from forming.
     world.sabotage = sabotage.filter(|it| *it == Sabotage::LaptopsStayOn);
+    world.admit_members(sabotage);
     world.found();
     world.sabotage = sabotage;
     world.plan_work();

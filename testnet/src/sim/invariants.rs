@@ -17,6 +17,7 @@ mod one_lease_per_gpu;
 mod outcome_recorded_once;
 mod queue_keeps_order;
 mod replicas_drain_first;
+mod roles_are_obeyed;
 mod stale_machines;
 mod starts_when_allowed;
 mod streams_are_exact;
@@ -42,6 +43,7 @@ use gpuvine::model::time::{Duration, Instant};
 
 use super::disk::Write;
 use super::machine::{ProcessIo, Temper};
+use super::members::Member;
 
 /// Something that happened in the simulated world.
 #[derive(Debug)]
@@ -50,6 +52,8 @@ pub(crate) enum Fact<'a> {
     Accepted { me: NodeId, from: NodeId, lease: &'a LeaseRecord, grant: &'a Grant },
     /// A home says on a stream that it has recorded how a task ended.
     Acknowledged { task: TaskId },
+    /// A machine joins the mesh, in a run with roles.
+    Admitted { machine: usize, member: &'a Member },
     /// A daemon starts.
     Boots { machine: usize },
     /// A user cancels a job.
@@ -155,6 +159,7 @@ impl Checks {
             ("outcome_recorded_once", Box::new(outcome_recorded_once::Rule::default())),
             ("queue_keeps_order", Box::new(queue_keeps_order::Rule::default())),
             ("replicas_drain_first", Box::new(replicas_drain_first::Rule::default())),
+            ("roles_are_obeyed", Box::new(roles_are_obeyed::Rule::default())),
             ("starts_when_allowed", Box::new(starts_when_allowed::Rule::default())),
             ("streams_are_exact", Box::new(streams_are_exact::Rule::default())),
             ("terms_only_grow", Box::new(terms_only_grow::Rule::default())),

@@ -1,7 +1,7 @@
 //! After the last fault the mesh must recover within a time limit: one controller, equal
 //! directories, all jobs ended and notified, and no GPU leased without a task.
 
-use gpuvine::core::jobs::{After, JobRecord, JobState};
+use gpuvine::core::jobs::{After, JobRecord, JobSpec, JobState};
 use gpuvine::core::node::Node;
 use gpuvine::model::id::{JobId, Leadership, NodeId};
 use gpuvine::model::replica::{Holders, Replica};
@@ -57,7 +57,7 @@ impl World {
             if alive != present {
                 return Err(format!("n{index} sees {alive} nodes alive"));
             }
-            if node.report().state != NodeState::Serving {
+            if node.report().state != NodeState::Serving && self.rights(index).node {
                 return Err(format!("n{index} is not serving"));
             }
             leads.push((index, leadership));
@@ -171,11 +171,15 @@ impl World {
             if job.spec.need.node == Some(home.id()) && home.report().always_on != Some(true) {
                 return None;
             }
-            let job = job.spec.id;
+            let (spec, job) = (&job.spec, job.spec.id);
             let holders = home.replicas().holders(job).filter(|it| !it.is_empty())?;
             // Without a majority, nobody may choose others.
             let can_change = holders.agree(|node| present(&node));
-            let most = home.holders(job, vec![home.id()], false).len();
+            let most = match self.options.members.is_empty() {
+                true => home.holders(job, vec![home.id()], false).len(),
+                // Who may hold the job depends on its owner.
+                false => home.holders_of_new(spec).len(),
+            };
             let has_few = can_change && holders.nodes.iter().filter(present).count() < most;
             let names = holders.nodes.iter().map(|node| self.machine_of(*node));
             has_few.then(|| format!("{job} is only on {:?}", names.collect::<Vec<_>>()))
@@ -233,7 +237,7 @@ impl World {
                 };
                 job.held
                     || job.spec.start.after.iter().any(is_stranded)
-                    || self.could_fill(&job.spec.need, nodes) < nodes
+                    || self.could_fill(&job.spec, nodes) < nodes
             }
             _ => false,
         }
@@ -241,8 +245,9 @@ impl World {
 
     /// How many machines are left for a job on so many nodes. Laptops do not get it while servers
     /// that could run it may come back.
-    fn could_fill(&self, need: &Need, nodes: usize) -> usize {
-        let all = (0..self.options.gpus.len()).filter(|it| self.machines[*it].could_fill(need));
+    fn could_fill(&self, spec: &JobSpec, nodes: usize) -> usize {
+        let allowed = (0..self.options.gpus.len()).filter(|it| self.may_run(*it, spec.id));
+        let all = allowed.filter(|it| self.machines[*it].could_fill(&spec.need));
         let is_enough = all.clone().filter(|machine| self.stays_on(*machine)).count() >= nodes;
         let open = all.filter(|machine| self.stays_on(*machine) || !is_enough);
         open.filter(|machine| !self.machines[*machine].gone_for_good).count()
@@ -255,7 +260,7 @@ impl World {
         jobs.any(|job| job.task() == task && !job.state.is_ended() && self.is_stranded(job))
     }
 
-    /// Waits until the mesh has recovered, then runs a test job from every node.
+    /// Waits until the mesh has recovered, then runs a test job from every node that may submit.
     pub(crate) fn settle(&mut self) {
         if !self.wait_for_rest(self.options.calm, "comes_to_rest") {
             return;
@@ -270,11 +275,12 @@ impl World {
                 return;
             }
         }
-        if self.present().all(|(_, machine)| machine.gpus.is_empty()) {
+        if self.present().all(|(index, it)| it.gpus.is_empty() || !self.rights(index).node) {
             return;
         }
-        let present: Vec<usize> = self.present().map(|(index, _)| index).collect();
-        for machine in present {
+        let present = self.present().map(|(index, _)| index);
+        let submitters: Vec<usize> = present.filter(|it| self.rights(*it).submit).collect();
+        for machine in submitters {
             let job = JobId::from_bits(self.rng.random());
             let need = Need { gpus: 1, ..Need::default() };
             let temper = Temper { runs: Duration::from_millis(100), ..Temper::default() };

@@ -9,6 +9,7 @@ use gpuvine::model::time::Duration;
 use rand::rngs::ChaCha12Rng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use super::members::Member;
 use super::meshes::Mesh;
 
 /// A kind of fault.
@@ -169,6 +170,8 @@ pub(crate) struct Options {
     pub(crate) latency: Duration,
     /// Whether users also run a service.
     pub(crate) services: bool,
+    /// The membership of each machine. If there are none, all machines have all roles.
+    pub(crate) members: Vec<Member>,
 }
 
 /// The longest time that a job can use a GPU, including processes that cannot be killed.
@@ -198,6 +201,9 @@ pub(crate) struct Wishes {
     /// Also run a service, in a small mesh with few other jobs
     #[arg(long)]
     pub(crate) services: bool,
+    /// Give the machines different roles and users, and cut their network
+    #[arg(long, conflicts_with = "services")]
+    pub(crate) roles: bool,
 }
 
 fn parse_hours(text: &str) -> Result<Duration, String> {
@@ -249,6 +255,7 @@ impl Options {
         drawn.extend((seed % 7 < 2).then_some(Fault::Overload));
         drawn.extend((seed % 11 < 7).then_some(Fault::Expel));
         drawn.extend((seed % 13 < 3).then_some(Fault::Reserve));
+        drawn.extend(wishes.roles.then_some(Fault::Isolate));
         let mut faults = wishes.faults.clone().unwrap_or(Faults(drawn));
         let is_open = faults.has(Fault::Sleep) && wishes.nodes.is_none() && wishes.gpus.is_none();
         let fits = |mesh: &Mesh| !wishes.services || !matches!(mesh, Mesh::Lab | Mesh::Slurm);
@@ -265,7 +272,7 @@ impl Options {
         let share_of_one = all / gpus.iter().sum::<usize>().max(1) as u64;
         // Tasks that may lose contact can run for 270 s, start again twice, and wait for others.
         let calm = Duration::from_secs(3_000 + share_of_one.min(10_000) * LONGEST_JOB.as_secs());
-        Self {
+        let mut options = Self {
             seed,
             gpus,
             mesh,
@@ -276,7 +283,12 @@ impl Options {
             fault_every,
             latency,
             services: wishes.services,
+            members: Vec::new(),
+        };
+        if wishes.roles {
+            options.members = Member::draw_all(&options.gpus, mesh, options.rng(20));
         }
+        options
     }
 
     /// Whether a machine is always on. Without laptops, all are or none is.
@@ -290,6 +302,9 @@ impl Options {
 
     /// The user that the membership of a machine names.
     pub(crate) fn user(&self, machine: usize) -> Option<String> {
+        if let Some(member) = self.members.get(machine) {
+            return member.user.clone();
+        }
         self.mesh.is_some_and(Mesh::names_users).then(|| format!("user{machine}"))
     }
 

@@ -74,6 +74,12 @@ pub(crate) enum Sabotage {
     IgnoreCallers,
     /// Daemons hear of no reservation and no expulsion.
     IgnoreAdmins,
+    /// Daemons give every member the role `node`.
+    AllAreNodes,
+    /// Daemons give every member the role `submit`.
+    AllMaySubmit,
+    /// Daemons ignore the setting `allow_users`.
+    AllowAllUsers,
 }
 
 #[cfg(test)]
@@ -213,6 +219,23 @@ mod tests {
     #[ignore = "slow"]
     fn a_job_that_outlasts_an_expulsion_is_seen() {
         caught(Sabotage::IgnoreAdmins, "comes_to_rest", "vanish,expel");
+    }
+
+    #[test]
+    fn members_that_exceed_their_rights_are_seen() {
+        let wishes = Wishes { roles: true, faults: "isolate".parse().ok(), ..Wishes::default() };
+        for (first, sabotage, words) in [
+            (0, Sabotage::AllAreNodes, "claims term"),
+            (1, Sabotage::AllAreNodes, "lacks the role node"),
+            (0, Sabotage::AllMaySubmit, "lacks the role submit"),
+            (14, Sabotage::AllowAllUsers, "allows only its own user"),
+        ] {
+            let seed = (first..first + SEEDS).find(|seed| {
+                attempt(*seed, &wishes, Some(sabotage))
+                    .is_err_and(|it| it.rule == "roles_are_obeyed" && it.what.contains(words))
+            });
+            println!("seed {} is the first that shows `{words}`", seed.expect(words));
+        }
     }
 
     #[test]

@@ -27,9 +27,12 @@ pub(crate) struct Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}\nreplay: testnet sim --seed {}", self.violation, self.seed)?;
-        let Wishes { mesh, nodes, gpus, jobs, chaos, faults, services } = &self.wishes;
+        let Wishes { mesh, nodes, gpus, jobs, chaos, faults, services, roles } = &self.wishes;
         if *services {
             f.write_str(" --services")?;
+        }
+        if *roles {
+            f.write_str(" --roles")?;
         }
         if let Some(mesh) = mesh {
             write!(f, " --mesh {}", mesh.name())?;

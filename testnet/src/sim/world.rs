@@ -18,6 +18,7 @@ pub(super) mod notifier;
 mod overload;
 mod power;
 mod processes;
+mod roles;
 pub(super) mod service_users;
 pub(super) mod services;
 mod standby;
@@ -86,6 +87,8 @@ pub(crate) struct World {
     /// Number of ids given to links, streams and openings.
     ids_made: u64,
     pub(crate) tempers: BTreeMap<JobId, Temper>,
+    /// The machine that has submitted each job, or the job of which it is a part.
+    submitters: BTreeMap<JobId, usize>,
     /// The batches of arrays that were offered to a node.
     pub(crate) batches: BTreeMap<JobId, Batch>,
     pub(crate) service: ServiceHistory,
@@ -130,6 +133,7 @@ impl World {
             streams: BTreeMap::new(),
             ids_made: 0,
             tempers: BTreeMap::new(),
+            submitters: BTreeMap::new(),
             batches: BTreeMap::new(),
             service: ServiceHistory::default(),
             rng: options.rng(2),

@@ -1,9 +1,9 @@
 //! Terms only grow: a node never follows a lower term than before, and it never claims a term
-//! twice, not even after a restart.
+//! twice, not even after a restart. Only a guest whose controller was expelled may go back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gpuvine::model::id::{Leadership, Term};
+use gpuvine::model::id::{Leadership, NodeId, Term};
 
 use super::{Fact, Invariant};
 
@@ -13,6 +13,7 @@ pub(super) struct Rule {
     claimed: BTreeMap<usize, Term>,
     /// Machines with the same identity as another. Each takes the other's claims for its own.
     twins: BTreeSet<usize>,
+    expelled: BTreeSet<NodeId>,
 }
 
 impl Invariant for Rule {
@@ -21,13 +22,16 @@ impl Invariant for Rule {
             Fact::Boots { machine } => _ = self.followed.remove(machine),
             Fact::OldDisk { machine } => _ = self.claimed.remove(machine),
             Fact::Copied { original, copy } => self.twins.extend([*original, *copy]),
+            Fact::Expelled { node } => _ = self.expelled.insert(*node),
             Fact::Turn { machine, node, .. } => {
                 let Some(leadership) = node.election().leadership() else { return Ok(()) };
                 let before = self.followed.insert(*machine, leadership);
                 if before == Some(leadership) {
                     return Ok(());
                 }
-                if before.is_some_and(|before| before > leadership) {
+                let may_go_back = !node.may_run_tasks(node.id())
+                    && before.is_some_and(|it| self.expelled.contains(&it.controller));
+                if before.is_some_and(|before| before > leadership) && !may_go_back {
                     return Err(format!("n{machine} follows {leadership:?} after {before:?}"));
                 }
                 if leadership.controller == node.id() && !self.twins.contains(machine) {

@@ -128,9 +128,12 @@ impl World {
         let originals = &self.machines[..self.options.gpus.len()];
         let vanished = originals.iter().filter(|machine| machine.gone_for_good).count();
         let has_twin = self.holders(self.machines[machine].id).count() > 1;
+        // Guests cannot elect a controller.
+        let leaves_a_node = self.present().any(|(it, _)| it != machine && self.rights(it).node);
         if vanished < VANISHED_MAX
             && originals.len() - vanished > 2
             && !has_twin
+            && leaves_a_node
             && self.would_meet_without(machine)
         {
             self.remove(machine);

@@ -117,6 +117,8 @@ impl World {
                 let (epoch, secret) = (record.epoch, record.spec.task_secret());
                 let asks = core.is_some_and(|node| node.jobs().awaits_question(task));
                 let batch = record.spec.batch.clone();
+                let origin = record.spec.origin.and_then(|origin| self.machine_of(origin));
+                self.submitters.entry(task.job).or_insert_with(|| origin.unwrap_or(machine));
                 if let Some(batch) = &batch {
                     self.checks.see(&Fact::Cut { job: task.job, batch });
                     let temper = self.tempers.get(&batch.array).copied().unwrap_or_default();

@@ -141,6 +141,7 @@ impl World {
             machine: MachineNeed::default(),
             grant,
         };
+        let offer = self.with_proven_owner(offer);
         self.input(machine, Input::Ledger(Ledger::Offer(Box::new(offer))));
     }
 

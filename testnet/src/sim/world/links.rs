@@ -58,7 +58,13 @@ impl World {
     }
 
     fn on_linked(&mut self, link: LinkId, at: usize) {
-        let Some(found) = self.network.get(link) else { return };
+        let Some(found) = self.network.get(link) else {
+            // The link was reset before this daemon saw it, so nothing else ends its streams here.
+            for id in self.streams_where(|stream| stream.link == Some(link) && stream.node == at) {
+                self.close_node(id);
+            }
+            return;
+        };
         let peer = found.other(at);
         found.known[found.end(at)] = true;
         self.say(at, "linked", format_args!("n{peer}"));

@@ -72,6 +72,9 @@ impl World {
         let mut jobs = Vec::new();
         for _ in 0..self.rng.random_range(5..=20) {
             let machine = self.rng.random_range(0..self.options.gpus.len());
+            if !self.rights(machine).submit {
+                continue;
+            }
             let job = (machine, self.submit_for_the_night(machine));
             let is_accepted = |world: &Self, (machine, job): Submitted| {
                 let node = world.machines[machine].node.as_ref();

@@ -15,6 +15,7 @@ use super::World;
 use crate::sim::disk::{Image, Left, Write, revive};
 use crate::sim::invariants::Fact;
 use crate::sim::machine::{Clock, LocalTask, Memory};
+use crate::sim::members::Member;
 use crate::sim::options::Fault;
 use crate::sim::sabotage::Sabotage;
 
@@ -95,23 +96,6 @@ impl World {
         let is_forgotten = self.sabotage == Some(Sabotage::LaptopsStayOn);
         let original = self.machine_of(self.machines[machine].id).unwrap_or(machine);
         is_forgotten || self.options.stays_on(original)
-    }
-
-    /// The user that the membership of a machine names.
-    pub(super) fn user(&self, machine: usize) -> Option<String> {
-        self.options.user(self.machine_of(self.machines[machine].id)?)
-    }
-
-    /// Tells a core the users of the other machines, if memberships name any.
-    fn recognize_members(&mut self, machine: usize) {
-        let me = self.machines[machine].id;
-        for other in 0..self.options.gpus.len() {
-            let (node, user) = (self.machines[other].id, self.user(other));
-            if node != me && user.is_some() {
-                let rights = Rights { take_over: false, ..Rights::ALL };
-                self.input(machine, Input::Recognized(node, rights, user));
-            }
-        }
     }
 
     /// For a sabotage: replaces the core without reporting a restart.
@@ -257,12 +241,14 @@ impl World {
     pub(super) fn config(&self, machine: usize, seed: [u8; 32]) -> Config {
         let here = &self.machines[machine];
         let image = &here.disk.image;
+        let member = self.member(machine);
         let facts = Facts {
             name: format!("n{machine}"),
             cpus: 8,
             memory_bytes: 64 << 30,
             software: "simulated".into(),
             always_on: Some(self.stays_on(machine)),
+            allow_users: member.and_then(Member::allow_users),
             ..Facts::default()
         };
         let others = image.reports.keys().filter(|node| **node != here.id);
@@ -276,9 +262,9 @@ impl World {
             incarnation: image.incarnation,
             term: image.term,
             seniority: image.seniority,
-            rights: Rights::ALL,
+            rights: self.rights(machine),
             user: self.user(machine),
-            unproven_rights: Rights::ALL,
+            unproven_rights: if member.is_some() { Rights::NONE } else { Rights::ALL },
             facts,
             bootstrap,
             remembered,

@@ -182,6 +182,11 @@ impl World {
     }
 
     pub(crate) fn submit(&mut self, machine: usize, job: JobId, mut need: Need, temper: Temper) {
+        // The local API refuses all jobs without the role `submit`. Attached jobs skip that check
+        // here, so that the other nodes have to refuse them.
+        if temper.detached && !self.rights(machine).submit {
+            return;
+        }
         need.node.take_if(|_| temper.nodes > 1);
         let spec = self.spec(machine, job, need, temper);
         let here = &mut self.machines[machine];
@@ -199,6 +204,7 @@ impl World {
         let homes: Vec<usize> = homes.collect();
         self.checks.see(&Fact::Submitted { homes: &homes, job, need: &spec.need, temper: &temper });
         self.tempers.insert(job, temper);
+        self.submitters.insert(job, machine);
         self.input(machine, Input::Job(jobs::Input::Submit(Box::new(spec), holders)));
     }
 

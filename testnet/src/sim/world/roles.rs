@@ -1,0 +1,77 @@
+//! Tells the cores what the daemon learns from memberships: the roles and users of machines.
+
+use gpuvine::core::executor::ledger::Offer;
+use gpuvine::core::node::Input;
+use gpuvine::core::policy::Rights;
+use gpuvine::model::id::JobId;
+use gpuvine::model::mandate::Submitter;
+
+use super::World;
+use crate::sim::invariants::Fact;
+use crate::sim::members::Member;
+use crate::sim::sabotage::Sabotage;
+
+impl World {
+    /// The membership of a machine, in a run with roles. A copy is like its original.
+    pub(super) fn member(&self, machine: usize) -> Option<&Member> {
+        self.options.members.get(self.machine_of(self.machines[machine].id)?)
+    }
+
+    /// The rights of a machine. In a run without roles, it has all of them.
+    pub(crate) fn rights(&self, machine: usize) -> Rights {
+        self.member(machine).map_or(Rights::ALL, |member| member.rights)
+    }
+
+    /// The user that the membership of a machine names.
+    pub(super) fn user(&self, machine: usize) -> Option<String> {
+        self.options.user(self.machine_of(self.machines[machine].id)?)
+    }
+
+    /// Whether the roles and the settings of a machine let it run a job.
+    pub(crate) fn may_run(&self, machine: usize, job: JobId) -> bool {
+        let submitter = self.submitters.get(&job).and_then(|it| self.member(*it));
+        self.rights(machine).node
+            && self.member(machine).zip(submitter).is_none_or(|(it, other)| it.allows(other))
+    }
+
+    /// Tells the checks the true memberships. A sabotage then changes those that the daemons get.
+    pub(crate) fn admit_members(&mut self, sabotage: Option<Sabotage>) {
+        for (machine, member) in self.options.members.iter_mut().enumerate() {
+            self.trace.line(self.now, machine, "member", format_args!("{member}"));
+            self.checks.see(&Fact::Admitted { machine, member });
+            member.rights.node |= sabotage == Some(Sabotage::AllAreNodes);
+            member.rights.submit |= sabotage == Some(Sabotage::AllMaySubmit);
+            member.is_personal &= sabotage != Some(Sabotage::AllowAllUsers);
+        }
+    }
+
+    /// Tells a core the rights and the users of the other machines, if memberships name any.
+    pub(super) fn recognize_members(&mut self, machine: usize) {
+        let me = self.machines[machine].id;
+        for other in 0..self.options.gpus.len() {
+            let (node, user) = (self.machines[other].id, self.user(other));
+            let rights = match self.member(other).zip(self.member(machine)) {
+                Some((member, peer)) => member.rights_at(peer),
+                None if user.is_some() => Rights { take_over: false, ..Rights::ALL },
+                None => continue,
+            };
+            if node != me {
+                self.input(machine, Input::Recognized(node, rights, user));
+            }
+        }
+    }
+
+    /// Adds what the membership of a job's submitter proves, as the daemon's executor does.
+    pub(super) fn with_proven_owner(&self, offer: Offer) -> Offer {
+        let Some(&machine) = self.submitters.get(&offer.grant.value().job) else { return offer };
+        let Some(member) = self.member(machine) else { return offer };
+        let proven = Submitter::new(self.machines[machine].id, member.user.is_some());
+        let terms = offer.submitter.unwrap_or(proven).terms;
+        Offer {
+            may_submit: member.rights.submit,
+            submitter: Some(Submitter { terms, ..proven }),
+            owner: member.user.clone().unwrap_or(offer.owner),
+            ..offer
+        }
+    }
+}
