@@ -18,6 +18,11 @@ VERBS = ["write", "write", "save", "delete"]
 EXCUSES = ("flood", "clean more", "days")
 # How many ordinary steps such a plan keeps, so that it takes little longer than other plans.
 ORDINARY_STEPS = 8
+SUBMISSIONS = (*JOBS, "serve", "session", "chain")
+LAPTOP_ROLES = ["submit", "submit", "submit,admin", "node,submit,admin"]
+SERVER_ROLES = ["node", "node", "node,admin"]
+# Seconds without a network. The longer time is enough for an election.
+CUTS = ["3", "25", "25"]
 
 
 def session(drawing, servers):
@@ -90,7 +95,7 @@ def add_hazards(seed, steps):
     if drawing.chance(0.2):
         steps.insert(position, Step(machine, "cut", drawing.choice(["3", "14"])))
     if drawing.chance(0.2):
-        steps.insert(0, Step(machine, "guest"))
+        steps.insert(0, Step(machine, "roles", "submit"))
 
     session = next((step for step in steps if step.command == "session"), None)
     if session and drawing.chance(0.25):
@@ -100,13 +105,31 @@ def add_hazards(seed, steps):
     return steps
 
 
+def add_roles(seed, steps):
+    """Gives roles to a laptop and often to the second server, and cuts the network of each."""
+    drawing = Drawing(f"roles of {seed}")
+    steps = [step for step in steps if step.command not in ("roles", "cut")]
+    laptop = drawing.choice(steps).machine
+    roles = {laptop: drawing.choice(LAPTOP_ROLES)}
+    if drawing.chance(0.5):
+        roles[SERVERS[1]] = drawing.choice(SERVER_ROLES)
+
+    # A laptop joins the mesh when it is first used.
+    uses = (it for it in steps if it.machine == laptop and it.command in SUBMISSIONS)
+    first_use = steps.index(next(uses, steps[0]))
+    for machine in roles:
+        position = drawing.random.randint(first_use + 1, len(steps))
+        steps.insert(position, Step(machine, "cut", drawing.choice(CUTS)))
+    return [Step(machine, "roles", names) for machine, names in roles.items()] + steps
+
+
 def draw(seed, commands):
     """The plan of a seed."""
     if seed >= plan.FIRST_CROWDED:
         return plan.draw(seed, commands)
-    if seed % 4 < 2:
-        return add_hazards(seed, plan.draw(seed, commands))
-    return add_hazards(seed, with_episodes(seed, commands))
+    steps = plan.draw(seed, commands) if seed % 4 < 2 else with_episodes(seed, commands)
+    steps = add_hazards(seed, steps)
+    return add_roles(seed, steps) if seed % 5 in (2, 3) else steps
 
 
 def with_episodes(seed, commands):

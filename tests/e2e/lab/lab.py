@@ -28,12 +28,12 @@ def is_running(view):
 class Lab:
     """gpuvine's own view of a job only sets the pace, and says which promises it has made."""
 
-    def __init__(self, root, servers, days, is_crowded=False):
+    def __init__(self, root, servers, days, roles, is_crowded=False):
         self.root = root
         shutil.copytree(Path(__file__).with_name("program"), root / "program")
         self.witnesses = Witnesses(root / "witnesses")
         self.references = {user: Reference(root / "local" / user) for user in USERS}
-        self.machines = Machines(root, servers, days, is_crowded)
+        self.machines = Machines(root, servers, days, roles, is_crowded)
         self.crowd = Crowd(servers) if is_crowded else None
         for user in USERS:
             for machine in (f"{user}1", f"{user}2"):

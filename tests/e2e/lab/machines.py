@@ -12,11 +12,13 @@ import time
 import psutil
 from aging import DAYS_BEHIND, AgingMesh
 from mesh import LAPTOP
-from plan import SERVERS, user_of
+from plan import SERVERS, USERS, user_of
 
 DISK = 20 << 20
 FIRST_PORT = 2000
-FIRST_GROUP = 61000
+MACHINES = [*SERVERS, *(user + number for user in USERS for number in "12")]
+# The firewall tells the machines apart by the groups of their processes.
+GROUPS = {machine: group for group, machine in enumerate(MACHINES, 61000)}
 # The GPUs of each server.
 GPUS, CROWDED_GPUS = 8, 2
 # Seconds for anything that must happen.
@@ -33,17 +35,24 @@ def soon(find, patience=PATIENCE, pause=0.01):
     return found
 
 
+def ports_of_tasks():
+    for connection in psutil.net_connections("tcp"):
+        with contextlib.suppress(psutil.Error):
+            if connection.status == "LISTEN" and psutil.Process(connection.pid).uids().real != 0:
+                yield connection.laddr.port
+
+
 class Machines(AgingMesh):
     """All machines of a user have the project at the same path, in mount namespaces of their own."""
 
-    def __init__(self, root, servers, days, is_crowded):
+    def __init__(self, root, servers, days, roles, is_crowded):
         """The clock of the mesh is right once so many days have been skipped."""
         super().__init__(root)
         self.skip(max(0, DAYS_BEHIND - days))
         (root / "bin/sbatch").symlink_to(self.program)
         self.namespaces = {}
         self.closed = set()
-        self.guests = set()
+        self.roles = roles
         self.options = {}
         # A laptop that was off finds a restarted server at its old address. The mesh has a network
         # namespace of its own, so these ports are free.
@@ -65,9 +74,10 @@ class Machines(AgingMesh):
         return self.home(machine) / "project"
 
     def inside(self, machine, project="project"):
-        """The words before a command that run it in a project of a laptop."""
+        """The words before a command that run it on a server, or in a project of a laptop."""
+        in_group = ["setpriv", f"--regid={GROUPS[machine]}", "--clear-groups"]
         if machine in SERVERS:
-            return []
+            return in_group
         home = self.root / "home" / user_of(machine)
         if machine not in self.namespaces:
             home.mkdir(exist_ok=True)
@@ -79,19 +89,18 @@ class Machines(AgingMesh):
             self.namespaces[machine] = f"/proc/{holder.popen.pid}/ns/mnt"
         variables = [f"HOME={home}", f"GPUVINE_DIR={self.root / machine}", "GPUVINE_IN_PLACE=0"]
         enter = ["nsenter", f"--mount={self.namespaces[machine]}"]
-        in_group = ["setpriv", f"--regid={self.group_of(machine)}", "--clear-groups"]
         return [*enter, *in_group, "env", f"--chdir={home}/{project}", *variables]
 
-    def group_of(self, laptop):
-        """The firewall tells the laptops apart by the groups of their processes."""
-        return FIRST_GROUP + list(self.namespaces).index(laptop)
-
-    def cut_off(self, laptop, seconds):
-        rule = f"type filter hook output priority 0; meta skgid {self.group_of(laptop)} drop;"
+    def cut_off(self, machine, seconds):
+        """A server still reaches the ports of tasks, which do not run as root."""
+        rule = "type filter hook output priority 0;"
+        if machine in SERVERS:
+            rule += "".join(f" tcp dport {port} accept;" for port in ports_of_tasks())
+        rule += f" meta skgid {GROUPS[machine]} drop;"
         subprocess.run(["nft", f"add table inet cut {{ chain out {{ {rule} }}; }}"], check=True)
         time.sleep(seconds)
         subprocess.run(["nft", "delete table inet cut"], check=True)
-        self.until_connected(laptop)
+        self.until_connected(machine)
 
     def get(self, node, path):
         """Asks a daemon directly, which costs far less processor time than a command."""
@@ -105,8 +114,8 @@ class Machines(AgingMesh):
     def join(self, name, options, user):
         self.options[name] = options
         named = ["--user", user] if user else []
-        if name in self.guests:
-            named += ["--role", "submit"]
+        if name in self.roles:
+            named += ["--role", self.roles[name]]
         if self.daemons:
             options += ("--join", self.on(SERVERS[0], "invite", *named).output().strip())
         else:

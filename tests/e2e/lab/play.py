@@ -63,8 +63,9 @@ def main(root, defect=None):
     plan = (root / "plan").read_text()
     steps = [Step.parse(line) for line in plan.splitlines()]
     days = sum(int(step.target) for step in steps if step.command == "days")
+    roles = {step.machine: step.target for step in steps if step.command == "roles"}
     is_crowded = any(COMMANDS[step.command].is_crowded for step in steps)
-    lab = Lab(root, SERVERS if SERVERS[1] in plan else SERVERS[:1], days, is_crowded)
+    lab = Lab(root, SERVERS if SERVERS[1] in plan else SERVERS[:1], days, roles, is_crowded)
     if SERVERS[1] in plan:
         lab.machines.program.with_name("always-direct").touch()
     if defect:

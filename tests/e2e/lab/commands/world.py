@@ -63,16 +63,15 @@ def attached_jobs(lab, machine):
     return [job for job in jobs if job.machine == machine]
 
 
-@command("guest", None, types=())
-def guest(lab, step):
-    """The laptop will join with a ticket that lets it only submit."""
-    lab.say(f"{step.machine} is a guest")
-    lab.machines.guests.add(step.machine)
+@command("roles", None, types=())
+def roles(lab, step):
+    """The machine's ticket has these roles. `play.py` reads them before any machine joins."""
+    lab.say(f"{step.machine} joins with --role {step.target}")
 
 
 @command("cut", None, types=())
 def cut(lab, step):
-    """The laptop has no network for so many seconds. That excuses nothing."""
+    """The machine has no network for so many seconds. That excuses nothing."""
     if lab.machines.is_on(step.machine):
         lab.say(f"{step.machine} has no network for {step.target} s")
         lab.counts["network cuts"] += 1
