@@ -54,7 +54,9 @@ impl Node {
     ) {
         if self.peer_rights.insert(node, rights, user) {
             if rights == Rights::NONE {
-                self.tell_election(election::Input::Expelled(node), turn);
+                for input in self.election.forget_expelled(node) {
+                    self.tell_election(input, turn);
+                }
             } else {
                 self.on_job_input(jobs::Input::NodeReadmitted(node), turn);
             }

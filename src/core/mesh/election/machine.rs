@@ -52,8 +52,6 @@ pub enum Input {
     DialFailed(NodeId),
     /// A node is dead.
     Down(NodeId),
-    /// A node has lost its membership, so its claims are dropped from now on.
-    Expelled(NodeId),
     /// A claim arrived by gossip.
     Heard(Signed<Claim>),
     /// A node is leaving.
@@ -218,7 +216,6 @@ impl Election {
             Input::Deadline => self.on_deadline(now),
             Input::DialFailed(node) => self.on_dial_failed(node, now),
             Input::Down(node) => self.on_down(node),
-            Input::Expelled(node) => self.on_expelled(node, out),
             Input::Heard(claim) => self.on_claim(None, claim, out),
             Input::Left(node) => self.on_left(node),
             Input::Linked(node) => self.on_linked(node, now, out),
@@ -260,14 +257,15 @@ impl Election {
 
     /// A guest forgets the claim of an expelled controller. The other nodes may never have heard of
     /// that term, and the guest cannot claim a higher one, so it has to accept their lower term.
-    fn on_expelled(&mut self, node: NodeId, out: &mut Outbox<Effect>) {
+    ///
+    /// Returns the inputs with which the guest learns that term.
+    pub(crate) fn forget_expelled(&mut self, node: NodeId) -> Vec<Input> {
         if !self.is_guest || !self.is_leading(node) {
-            return;
+            return Vec::new();
         }
         self.followed = None;
-        for peer in self.links.iter().filter(|peer| **peer != node) {
-            out.push(Effect::Send(*peer, Message::Ping { seq: self.watch.seq, follows: None }));
-        }
+        let peers = self.links.iter().copied().filter(|peer| *peer != node);
+        peers.map(Input::Compare).chain([Input::Deadline]).collect()
     }
 
     fn on_left(&mut self, node: NodeId) {
