@@ -397,7 +397,8 @@ fn words(running: &Running, is_new: bool) -> String {
 }
 
 async fn tell_of_node(running: &Running, config: Config, printer: &Printer) {
-    let (uid, client) = (Uid::effective(), Client::new(&running.socket));
+    let uid = Uid::effective();
+    let client = Client::new(&running.socket);
     // This waits for the driver, because a machine's GPUs decide whose jobs run there.
     let looking = || "looking for GPUs".into();
     let _ = Notice::new(printer, false).during(looking, client.live_gpus()).await;
@@ -406,9 +407,12 @@ async fn tell_of_node(running: &Running, config: Config, printer: &Printer) {
     let account = (!uid.is_root()).then(name);
     if let Some(node) = nodes.iter().find(|node| node.me) {
         notes::guests(node, &config, account.as_deref()).inspect(|note| printer.message(note));
-        if let Some(Finding { found, fix, .. }) = privacy::of_node(node, &config) {
+        for Finding { found, fix, .. } in privacy::of_node(node, &config) {
             let how = fix.first().map(|fix| format!("; to prevent that: {fix}"));
             printer.message(&format!("{found}{}", how.unwrap_or_default()));
+        }
+        if node.jobs_running > 0 && !uid.is_root() {
+            printer.message(notes::RUNNING_JOBS);
         }
     }
     if running.manager == Manager::Systemd && config.gpus != "none" {

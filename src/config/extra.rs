@@ -4,7 +4,7 @@
 use serde::Deserialize;
 use serde::de::{Deserializer, Error as _};
 
-use super::privacy::PathSetting;
+use super::privacy::{PathSetting, paths};
 use crate::model::time::Duration;
 
 /// The names of the fields of [`Extra`].
@@ -28,6 +28,7 @@ pub(crate) struct Extra {
     /// Whether `owner_accounts` includes accounts that cannot log in.
     pub(crate) closed_accounts: bool,
     /// Further paths that the jobs of other users cannot see.
+    #[serde(deserialize_with = "paths")]
     pub(crate) hidden_paths: Vec<PathSetting>,
     /// Whether `owner_accounts` hides `/run/user` from tasks. `None` means yes.
     pub(crate) hide_sessions: Option<bool>,
@@ -40,6 +41,7 @@ pub(crate) struct Extra {
     /// Whether tasks with GPUs use NVIDIA's Multi-Process Service.
     pub(crate) mps: bool,
     /// Paths that the jobs of other users can see, although they are in a hidden one.
+    #[serde(deserialize_with = "paths")]
     pub(crate) open_paths: Vec<PathSetting>,
     /// Whether only the owner's jobs run here if tasks cannot be isolated. `None` means no, and
     /// lets `gpuvine start` ask.

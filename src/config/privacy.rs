@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 
 use serde::Deserialize;
+use serde::de::{Deserializer, Error as _};
 
 use crate::model::text::printable;
 
@@ -14,6 +15,12 @@ const MARK: &str = "private";
 
 /// After a path in `open_paths`, this lets jobs write there.
 const WRITABLE: &str = ":rw";
+
+/// Most entries of one setting. Each takes a mount in each task.
+const PATHS_MAX: usize = 256;
+
+/// No task can start without these folders.
+const SYSTEM: [&str; 8] = ["/", "/bin", "/dev", "/etc", "/lib", "/proc", "/usr", "/usr/lib"];
 
 /// Whether the node in this state folder hides its owner's whole home directory. A node that has
 /// joined before 0.4 hides only the keys.
@@ -46,8 +53,8 @@ impl TryFrom<String> for PathSetting {
 
         let mistake = if in_home.is_none() && path.is_relative() {
             "must start with / or ~/"
-        } else if path.parent().is_none() {
-            "is the whole machine: name a directory in it"
+        } else if SYSTEM.map(Path::new).contains(&path) {
+            "belongs to the system: name a directory in it"
         } else if text.contains(['*', '\0'])
             || path.components().any(|part| part == Component::ParentDir)
         {
@@ -57,6 +64,16 @@ impl TryFrom<String> for PathSetting {
             return Ok(Self { path, is_writable: text.ends_with(WRITABLE) });
         };
         Err(format!("\"{}\" {mistake}; example: [\"~/datasets\"]", printable(text)))
+    }
+}
+
+pub(super) fn paths<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<PathSetting>, D::Error> {
+    let paths = Vec::deserialize(from)?;
+    match paths.len() {
+        0..=PATHS_MAX => Ok(paths),
+        count => Err(D::Error::custom(format!(
+            "{count} paths, but at most {PATHS_MAX} are allowed: name their parent directories"
+        ))),
     }
 }
 
@@ -71,8 +88,11 @@ mod tests {
             assert_eq!(read(text), Ok(PathSetting { path: "my data".into(), is_writable: false }));
         }
         assert_eq!(read("/srv:rw"), Ok(PathSetting { path: "/srv".into(), is_writable: true }));
-        for text in ["", "data", "~bob/data", "/", "~/*.key", "~/a/../b"] {
+        for text in ["", "data", "~bob/data", "/", "/usr/", "~/*.key", "~/a/../b"] {
             assert!(read(text).is_err(), "{text}");
         }
+
+        let list = |count| crate::config::parse(&format!("hidden_paths = {:?}", vec!["/a"; count]));
+        assert_eq!([PATHS_MAX, PATHS_MAX + 1].map(|count| list(count).is_ok()), [true, false]);
     }
 }

@@ -14,8 +14,9 @@ pub(crate) struct Hiding {
     pub(crate) open: Vec<OpenPath>,
     /// Folders with programs that the node's owner runs.
     pub(crate) read_only: Vec<PathBuf>,
-    /// Folders in which a hidden entry may be created or replaced while the task runs.
-    pub(crate) mirrored: Vec<PathBuf>,
+    /// Folders whose entries stay as they are at the task's start. A hidden entry would lose its
+    /// cover if it were replaced.
+    pub(crate) frozen: Vec<PathBuf>,
     /// Whether the task is also kept from the owner's terminals, desktop and temporary files.
     pub(crate) is_strict: bool,
 }

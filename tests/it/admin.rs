@@ -228,9 +228,9 @@ async fn only_an_admin_sees_and_cancels_any_job_and_drains_any_node() {
     mesh.nodes[2].kill().await.unwrap();
     mesh.nodes[2].start(None).await.unwrap();
     let acts = ["admin drain bobs mesh", &cancelled, "bobs undrain bobs local"];
-    assert_eq!(audit(&mesh.nodes[2]).await[3..], acts);
+    assert_eq!(audit(&mesh.nodes[2]).await[4..], acts);
     has_act(&mesh.nodes[0], &cancelled).await;
-    assert_eq!(audit(&mesh.nodes[0]).await[3..], acts[..2]);
+    assert_eq!(audit(&mesh.nodes[0]).await[4..], acts[..2]);
     mesh.stop().await.unwrap();
 }
 

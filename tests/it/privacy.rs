@@ -14,7 +14,7 @@ use crate::support::{call, code, gpuvine, laptop_options, program, skipped, text
 /// Each file contains its own name. `.aws` is a link, as managers of dotfiles create them.
 const FILL_HOME: &str = r#"cd
 mkdir -p .ssh .cache/huggingface .local/bin "my data/private" results dotfiles/aws
-ln -s dotfiles/aws .aws; ln -s notes latest
+ln -s dotfiles/aws .aws
 for file in .ssh/key .bashrc .cache/huggingface/token dotfiles/aws/key notes "my data/set" \
     "my data/private/set"; do echo "$file" > "$file"; done"#;
 
@@ -125,7 +125,7 @@ impl Lab {
     }
 
     async fn assert_cannot_tamper(&self, from: usize) {
-        self.job(from, &["-G0", "--node", "server"], TAMPER).await;
+        self.job(from, &[], TAMPER).await;
         let changed = "cd; grep -rl --exclude-dir state changed . || true";
         assert_eq!(self.as_owner(changed).await, "");
         let all = self.as_owner(&format!("H=~; test -L ~/.aws; {READ}")).await;
@@ -179,6 +179,33 @@ async fn a_project_may_have_a_path_in_the_hidden_home() {
 }
 
 #[deadline::test]
+async fn a_write_beside_a_project_that_the_node_lacks_is_kept_or_refused() {
+    let Some(mut lab) = Lab::new(&["--user", "ada"], "").await else { return };
+    let bob = lab.laptop("bob").await;
+    let project = lab.mesh.root().join("code");
+    let link = lab.mesh.root().join("latest");
+    std::os::unix::fs::symlink("old", &link).unwrap();
+
+    for (from, expected) in [(bob, (1, "old")), (0, (0, "new"))] {
+        let node = &lab.mesh.nodes[from];
+        fs::create_dir(&project).unwrap();
+        fs::write(project.join("job.sh"), "chmod 755 ..; ln -sfn new ../latest").unwrap();
+        let mut submit = node.gpuvine(&["submit", "--hold", "sh", "job.sh"]);
+        let job = text(&call(submit.current_dir(&project), b"").await.unwrap().stdout);
+        fs::remove_dir_all(&project).unwrap();
+
+        node.output(&["release", job.trim()]).await.unwrap();
+        let ended = gpuvine(node, &["wait", job.trim()], b"").await;
+        assert_eq!(
+            (code(&ended), link.read_link().unwrap().to_str().unwrap()),
+            expected,
+            "{ended:?}"
+        );
+    }
+    lab.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 async fn no_option_brings_back_the_owners_agent_or_terminals() {
     let Some(mut lab) = Lab::new(&["--user", "ada"], "").await else { return };
     let bob = lab.laptop("bob").await;
@@ -204,7 +231,10 @@ async fn no_option_brings_back_the_owners_agent_or_terminals() {
 #[deadline::test]
 async fn settings_open_and_hide_paths() {
     let hidden = "hidden_paths = ['~/my data/private']";
-    let cases = [("'~/my data/', '~/missing'", "my data/set\n"), ("'~'", "notes\nmy data/set\n")];
+    let cases = [
+        ("'~/my data/', '~/missing', '~/my data/private'", "my data/set\n"),
+        ("'~'", "notes\nmy data/set\n"),
+    ];
     for (open, readable) in cases {
         let settings = format!("{hidden}\nopen_paths = [{open}, '~/results:rw', '~/results/up']");
         let Some(mut lab) = Lab::new(&["--user", "ada"], &settings).await else { return };
@@ -217,6 +247,8 @@ async fn settings_open_and_hide_paths() {
         let new = lab.as_owner("cd; find . -name state -prune -o -name new -print").await;
         assert_eq!(new, "./results/new\n");
         lab.assert_cannot_tamper(bob).await;
+        let told = text(&gpuvine(&lab.mesh.nodes[0], &["doctor"], b"").await.stdout);
+        assert_eq!(told.contains("missing does not exist"), open.contains("missing"), "{told}");
         lab.mesh.stop().await.unwrap();
     }
 }
@@ -274,14 +306,12 @@ async fn a_node_of_0_3_hides_its_keys_and_keeps_the_rest_as_it_was() {
 
     let on_server = ["-G0", "--node", "server"];
     assert_eq!(lab.job(bob, &on_server, READ).await, OTHER_FILES);
-    lab.job(
-        bob,
-        &on_server,
-        r#"cd "$H"; echo 1 > new; ln -sfn new latest; echo 2 > results/new; echo 3 >> .bashrc"#,
-    )
-    .await;
-    assert_eq!(lab.as_owner("cd; cat latest results/new .bashrc").await, "1\n2\n.bashrc\n");
-    lab.assert_cannot_tamper(bob).await;
+    lab.job(bob, &on_server, r#"cd "$H"; echo 1 > new; echo 2 > results/new; echo 3 >> .bashrc"#)
+        .await;
+    assert_eq!(lab.as_owner("cd; cat new results/new .bashrc").await, "1\n2\n.bashrc\n");
+    lab.job(bob, &on_server, TAMPER).await;
+    assert_eq!(lab.job(bob, &on_server, "cat $H/.cache/*/token $H/.ssh/*").await, "");
+    assert_eq!(lab.as_owner("cd; cat .bashrc .ssh/*; ls .local/bin").await, ".bashrc\n.ssh/key\n");
 
     let told = text(&gpuvine(&lab.mesh.nodes[0], &["doctor"], b"").await.stdout);
     assert!(told.contains(" start --private"), "{told}");

@@ -56,6 +56,7 @@ class Machine:
         self.network = self.root.name
         self.groups = new_control_groups(self.root.name)
         self.nspawn = self.init = None
+        self.boot_options = []
         link = f"v{self.root.name[-8:]}"
         # dpkg replaces files and never writes into them, so the large folders can be links.
         shell(f"""
@@ -115,7 +116,7 @@ class Machine:
             --system-call-filter=@keyring --directory={self.root} --bind-ro={TORCH}:/opt/torch
             --bind-ro={Path("/lib64/ld-linux-x86-64.so.2").resolve().parent}:/opt/libc
             --network-namespace-path=/run/netns/{self.network}"""
-        command = self.in_groups("", ["systemd-nspawn", *options.split()])
+        command = self.in_groups("", ["systemd-nspawn", *options.split(), *self.boot_options])
         self.nspawn = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL)
 
         def find_init():

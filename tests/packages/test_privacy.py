@@ -1,4 +1,4 @@
-"""The README's set-up with three accounts: ada owns a server and a laptop, bob and eve a laptop each."""
+"""The README's set-up with three accounts. Each has a laptop, and ada also owns the server."""
 
 import shlex
 import shutil
@@ -174,11 +174,14 @@ def test_a_node_of_0_3_prints_the_command_that_closes_it(new_machine):
 
 @pytest.mark.parametrize("answer", ["n", "y", None])
 def test_a_node_that_cannot_isolate_jobs_asks_in_a_terminal(new_machine, answer):
-    server = prepare(new_machine("server"), "ada")
-    server.run("sudo umount /run/whole/proc")
+    def forbid_namespaces(machine):
+        machine.boot_options.append("--system-call-filter=~unshare")
+
+    server = prepare(new_machine("server", prepare=forbid_namespaces), "ada")
     start = f"gpuvine start --new --user ada {SERVER} 2>&1"
     if answer:
-        start = f"script -qec '{start}' /dev/null"
+        # The filter of system calls applies only to the processes that systemd starts.
+        start = f"sudo systemd-run --pipe --uid ada -p PAMName=login script -qec '{start}' /dev/null"
 
     told = server.run(start, typed=f"{answer}\n")
     assert "can read and change all your files" in told

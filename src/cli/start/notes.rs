@@ -10,6 +10,9 @@ pub(super) const MAC_NETWORK: &str =
 pub(super) const WSL: &str = "WSL stops soon after its last window is closed, and so do this node \
                               and its jobs: keep one open";
 
+pub(super) const RUNNING_JOBS: &str = "the jobs that already run here keep the access to your files \
+                                       that they have had; see `gpuvine jobs --all`";
+
 /// Whose jobs run on a node, and as whom. `account` is that of a daemon without root.
 pub(super) fn guests(node: &NodeView, config: &Config, account: Option<&str>) -> Option<String> {
     if node.state == NodeStatus::Guest || config.tasks_max == 0 && node.gpus_total == 0 {

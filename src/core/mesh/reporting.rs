@@ -276,7 +276,7 @@ impl Reporting {
         if self.personal_users.is_some() {
             // A server stays open to all users if its driver fails later.
             self.personal_users.take_if(|_| !next.gpus.is_empty());
-            next.allow_users = self.personal_users.clone().filter(|_| self.loan.is_none());
+            next.allow_users = if self.loan.is_some() { None } else { self.personal_users.clone() };
         }
         if self.is_on_with_gpus && !next.gpus.is_empty() {
             next.always_on = Some(true);

@@ -286,11 +286,6 @@ impl Launcher {
         let mut start =
             Start { cache, home, data, live, notices, home_confirmed: confirmed, ..spec };
         start.hiding = hiding.cloned();
-        if let Some(hiding) = start.hiding.as_mut().filter(|_| is_at_home) {
-            // Programs create and rename much in their `$HOME`, which a mirror would delay or
-            // refuse.
-            hiding.mirrored.clear();
-        }
         // An X server also listens on an abstract socket.
         start.separates_sockets |= is_strict && !start.uses_mps && abstract_sockets::can_separate();
         self.ports.hand_over(task);

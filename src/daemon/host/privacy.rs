@@ -1,7 +1,8 @@
 //! Lists the paths of the node's owner that the tasks of other users must not reach.
 
 use std::cmp::Reverse;
-use std::os::unix::fs::MetadataExt as _;
+use std::fs::DirBuilder;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
@@ -50,9 +51,6 @@ const OUTSIDE_OF_HOME: &str = "\
     /run/lxd-installer.socket /run/munge /run/podman /run/screen /run/tailscale /tmp/.ICE-unix \
     /tmp/.X11-unix /var/lib/incus /var/lib/lxd /var/snap/lxd";
 
-/// Each entry of the settings takes a mount in each task.
-const SETTING_ENTRIES_MAX: usize = 256;
-
 #[derive(Debug)]
 pub(crate) struct Privacy {
     pub(crate) owner: NodeOwner,
@@ -72,7 +70,7 @@ impl Privacy {
         let uid = Uid::effective();
         let account = User::from_uid(uid).ok().flatten();
         let homes = homes(account.as_ref());
-        let of_settings = of_settings(extra, &homes)?;
+        let of_settings = of_settings(extra, &homes);
         let all_but_keys = all_but_keys(of_settings.clone(), &homes);
         let only_open_paths = only_open_paths(all_but_keys.clone(), &homes);
 
@@ -90,6 +88,13 @@ impl Privacy {
             trusted: extra.trust_accounts_of.clone(),
             is_private: is_private(state),
         };
+        if !owner.is_private
+            && !uid.is_root()
+            && let Some(home) = homes.first()
+        {
+            // Only what exists can be covered, so a task could otherwise add a key for logins.
+            let _ = DirBuilder::new().mode(0o700).create(home.join(".ssh"));
+        }
         Ok(Self { owner, of_settings, all_but_keys, only_open_paths })
     }
 
@@ -149,15 +154,7 @@ fn hide(hiding: &mut Hiding, paths: Vec<PathBuf>) {
     hiding.hidden.dedup();
 }
 
-fn of_settings(extra: &Extra, homes: &[PathBuf]) -> Result<Hiding> {
-    let count = extra.open_paths.len() + extra.hidden_paths.len();
-    if count > SETTING_ENTRIES_MAX {
-        bail!(
-            "open_paths and hidden_paths have {count} entries, but at most {SETTING_ENTRIES_MAX} \
-             are allowed: name their parent directories"
-        );
-    }
-
+fn of_settings(extra: &Extra, homes: &[PathBuf]) -> Hiding {
     let mut hiding = Hiding::default();
     for setting in &extra.hidden_paths {
         hide(&mut hiding, with_other_mounts(expand(&setting.path, homes)));
@@ -167,10 +164,11 @@ fn of_settings(extra: &Extra, homes: &[PathBuf]) -> Result<Hiding> {
         // Docker's socket is known by both names.
         paths
             .extend(setting.path.strip_prefix("/var/run").map(|rest| Path::new("/run").join(rest)));
+        paths.retain(|path| !hiding.hidden.contains(path));
         let is_writable = setting.is_writable;
         hiding.open.extend(paths.into_iter().map(|path| OpenPath { path, is_writable }));
     }
-    Ok(hiding)
+    hiding
 }
 
 fn all_but_keys(mut hiding: Hiding, homes: &[PathBuf]) -> Hiding {
@@ -180,7 +178,7 @@ fn all_but_keys(mut hiding: Hiding, homes: &[PathBuf]) -> Hiding {
 
     let certificates = CERTIFICATES.into_iter().filter_map(variable);
     hiding.open.extend(certificates.map(|path| OpenPath { path, is_writable: false }));
-    Hiding { read_only: expand_list(PROGRAMS, homes), mirrored: homes.to_vec(), ..hiding }
+    Hiding { read_only: expand_list(PROGRAMS, homes), ..hiding }
 }
 
 fn only_open_paths(mut hiding: Hiding, homes: &[PathBuf]) -> Hiding {
@@ -189,11 +187,14 @@ fn only_open_paths(mut hiding: Hiding, homes: &[PathBuf]) -> Hiding {
     let installers = installers_of_user().flat_map(|path| expand(path, homes));
     hiding.open.extend(installers.map(|path| OpenPath { path, is_writable: false }));
 
-    let Hiding { open, mirrored, .. } = &mut hiding;
-    mirrored.retain(|home| open.iter().any(|open| open.path == *home));
+    for home in homes {
+        if hiding.open.contains(&OpenPath { path: home.clone(), is_writable: false }) {
+            hiding.frozen.push(home.clone());
+        }
+    }
     if may_use_docker() {
         // A restart of Docker replaces its socket, which would remove a cover.
-        mirrored.push("/run".into());
+        hiding.frozen.push("/run".into());
     }
     Hiding { is_strict: true, ..hiding }
 }

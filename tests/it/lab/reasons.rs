@@ -143,7 +143,7 @@ async fn an_admin_and_an_owner_cap_the_grace() {
     has(&told, "only 2s to save its work: an admin has capped --grace");
     team.starts(ADA, "early", &format!("--preemptible --grace 30m {IGNORES_TERM}")).await;
     let told = team.run(ALPHA, "lend").await;
-    assert_eq!(told.contains("~/.ssh"), !rustix::process::geteuid().is_root(), "{told}");
+    assert_eq!(told.contains("which files"), !rustix::process::geteuid().is_root(), "{told}");
     let uncapped = team.run(ADA, "run --preemptible --grace 30m true").await;
     assert!(!uncapped.contains("capped"), "{uncapped}");
 

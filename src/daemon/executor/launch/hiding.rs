@@ -16,7 +16,10 @@ impl Launcher {
         &self,
         (account_on, name): User<&str>,
     ) -> Option<&Hiding> {
-        self.privacy.hidden_from(account_on, name).filter(|_| self.backend.supervisors.isolates())
+        if !self.backend.supervisors.isolates() {
+            return None;
+        }
+        self.privacy.hidden_from(account_on, name)
     }
 
     /// A message for a job whose command line has a hidden path. The job may not need that path.

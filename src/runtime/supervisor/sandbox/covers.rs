@@ -53,15 +53,8 @@ impl<'a> Covers<'a> {
         for path in &self.hiding.hidden {
             self.hide(path).map_err(cannot("hide", path))?;
         }
-        for folder in &self.hiding.mirrored {
-            let place = resolve(folder)?;
-            if mirrors.iter().any(|mirror| Some(&mirror.place) == place.as_ref()) {
-                continue;
-            }
-            let hidden = self.hiding.hidden.iter().filter(|path| path.parent() == Some(folder));
-            let names =
-                hidden.filter(|path| !self.has_visible(path)).filter_map(|path| path.file_name());
-            let mirror = Mirror::without(folder, names.map(Into::into).collect(), mirrors.len());
+        for folder in &self.hiding.frozen {
+            let mirror = Mirror::freeze(folder, mirrors.len());
             mirrors.extend(mirror.map_err(cannot("protect", folder))?);
         }
         if self.hiding.is_strict && Path::new("/dev/pts").is_dir() {
@@ -106,10 +99,6 @@ impl<'a> Covers<'a> {
         }
     }
 
-    fn has_visible(&self, folder: &Path) -> bool {
-        self.visible.iter().any(|visible| visible.path.starts_with(folder))
-    }
-
     fn hide(&self, path: &Path) -> io::Result<()> {
         let Some(place) = resolve(path)? else { return Ok(()) };
         let mut exceptions = Vec::new();
@@ -152,8 +141,10 @@ impl<'a> Covers<'a> {
     }
 
     fn protect(&self, path: &Path) -> io::Result<()> {
-        let is_opened = self.visible.contains(&OpenPath { path: path.into(), is_writable: true });
-        let Some(place) = resolve(path)?.filter(|_| !is_opened) else { return Ok(()) };
+        if self.visible.contains(&OpenPath { path: path.into(), is_writable: true }) {
+            return Ok(());
+        }
+        let Some(place) = resolve(path)? else { return Ok(()) };
         pin_parents(&place)?;
         bind(&place, &place)?;
         make_read_only(&place)

@@ -1,4 +1,4 @@
-//! Adds a path to a folder of the node or leaves entries out, for one task only.
+//! Adds a path to a folder of the node or freezes its entries, for one task only.
 //!
 //! The task sees a folder of its own in that place. Each entry of the real folder is mounted in it,
 //! so the files below are those of the node. What the task creates directly in the mirror is copied
@@ -16,7 +16,7 @@ use nix::mount::{MsFlags, mount};
 use rustix::fs::{Access, AtFlags, FsWord, accessat, fstatfs};
 use rustix::process::{chroot, fchdir};
 
-use super::mounts::{bind, give, make_own, path_of, show_entry};
+use super::mounts::{bind, give, make_own, make_read_only, path_of, show_entry};
 use super::{open_folder, scratch};
 use crate::runtime::environment::PATH;
 use crate::runtime::os::account::Account;
@@ -67,8 +67,6 @@ pub(super) struct Mirror {
     /// The links among those entries, with their targets. A link is no mount, so a task can replace
     /// it.
     links: Vec<(OsString, PathBuf)>,
-    /// The names that are never copied back.
-    hidden: Vec<OsString>,
     /// The paths that were added.
     added: Vec<PathBuf>,
 }
@@ -91,21 +89,17 @@ impl Mirror {
         Ok(Self { added: vec![added], ..mirror })
     }
 
-    /// Covers a folder with a mirror in which the `hidden` names never lead to the real folder,
-    /// even if they are created there later. Returns `None` if the folder cannot have a mirror.
-    pub(super) fn without(
-        folder: &Path,
-        hidden: Vec<OsString>,
-        number: usize,
-    ) -> io::Result<Option<Self>> {
+    /// Covers a folder with a read-only mirror of its present entries. Returns `None` if the folder
+    /// cannot have a mirror.
+    pub(super) fn freeze(folder: &Path, number: usize) -> io::Result<Option<Self>> {
         let Ok(real) = open_folder(folder) else { return Ok(None) };
-        let Ok(mut shown) = entries(&real, folder) else { return Ok(None) };
-        // A hidden file stays with its cover, so that `. ~/.bashrc` does not fail.
-        shown.retain(|name| !hidden.contains(name) || !folder.join(name).is_dir());
+        let Ok(shown) = entries(&real, folder) else { return Ok(None) };
 
-        let (place, rights) = (folder.canonicalize()?, Rights::in_folder(&real));
+        let rights = Rights { create: false, ..Rights::in_folder(&real) };
+        let place = folder.canonicalize()?;
         let mirror = Self::fill((&real, place), rights, (new_folder(number)?, shown), None)?;
-        Ok(Some(Self { hidden, ..mirror }))
+        make_read_only(folder)?;
+        Ok(Some(mirror))
     }
 
     /// Mounts the `shown` entries in the new folder `mirror`, and moves that over the real folder.
@@ -120,7 +114,7 @@ impl Mirror {
         shown.iter().try_for_each(|name| show_entry(real, name, &mirror))?;
         let with_target =
             |name: &OsString| Some((name.clone(), mirror.join(name).read_link().ok()?));
-        let links = shown.iter().filter(|_| rights.create).filter_map(with_target).collect();
+        let links = shown.iter().filter_map(with_target).collect();
         match rights {
             Rights { create: true, .. } => give(&mirror, account, 0o755)?,
             Rights { enter: true, list: false, .. } => give(&mirror, None, 0o111)?,
@@ -142,7 +136,6 @@ impl Mirror {
             folder: mirror,
             shown,
             links,
-            hidden: Vec::new(),
             added: Vec::new(),
         })
     }
@@ -184,7 +177,6 @@ impl Mirror {
             link.is_some_and(|(_, target)| fs::read_link(name).ok().as_ref() != Some(target))
         };
         new.retain(|name| self.shown.binary_search(name).is_err() || is_replaced(name));
-        new.retain(|name| !self.hidden.contains(name));
         if new.is_empty() {
             return Ok(());
         }
