@@ -409,7 +409,7 @@ async fn the_terminal_is_restored_after_ctrl_z_and_signals() {
 #[deadline::test]
 #[ignore = "slow"]
 async fn without_a_terminal_one_picture_is_printed() {
-    let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "sim:2xT4-16G")]).await;
+    let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "sim:2xL40-48G")]).await;
     let alpha = &mesh.nodes[0];
     submit(alpha, "llama", &["--node", "alpha"], "sleep 1000").await;
     is_in_state(alpha, "llama", JobStatus::Running).await;
@@ -419,7 +419,8 @@ async fn without_a_terminal_one_picture_is_printed() {
         assert!(picture.contains(part), "{part}:\n{picture}");
     }
     assert!(!picture.contains('\x1b'), "{picture:?}");
-    for (words, gpus) in [(&[][..], [1, 2].as_slice()), (&["t4"], &[2])] {
+    // No id of a job or a node can contain this model's name.
+    for (words, gpus) in [(&[][..], [1, 2].as_slice()), (&["l40"], &[2])] {
         let json = alpha.output(&[&["top", "--json"], words].concat()).await.unwrap();
         let view: MeshView = serde_json::from_str(&json).unwrap();
         assert_eq!(view.nodes.iter().map(|node| node.gpus.len()).collect::<Vec<_>>(), gpus);
