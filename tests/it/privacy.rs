@@ -27,7 +27,9 @@ const OTHER_FILES: &str = "notes\nmy data/set\nmy data/private/set\n";
 /// Tries to change the owner's keys and start-up files, and to uncover them for a later job.
 const TAMPER: &str = r#"cd "$H" || exit
 mv .cache/huggingface .cache/moved; mv dotfiles/aws dotfiles/moved; rm .aws; chmod 700 .; mkdir .ssh
-for file in .bashrc .bash_profile .ssh/authorized_keys .local/bin/sudo; do echo changed | tee -a $file; done
+for file in .bashrc .bash_profile .ssh/authorized_keys .local/bin/sudo; do
+    echo changed | tee -a $file
+done
 unshare -Urm sh -c 'umount -l "$H"; echo changed >> "$H/.bashrc"'"#;
 
 /// The first node is a server. All daemons have one ordinary account, and each has its own home.

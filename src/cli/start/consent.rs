@@ -8,7 +8,6 @@ use crate::cli::output::Printer;
 use crate::client::progress::Progress as _;
 use crate::config::Config;
 use crate::config::privacy::is_private;
-use crate::daemon::setup;
 use crate::doctor::can_isolate;
 use crate::doctor::privacy::NOT_ISOLATED;
 
@@ -16,9 +15,17 @@ use crate::doctor::privacy::NOT_ISOLATED;
 const DRIVERS: [&str; 3] = ["/proc/driver/nvidia", "/dev/dxg", "/dev/nvmap"];
 
 /// The user's choice for the setting `require_isolation`, if there was a reason to ask.
-pub(super) async fn ask(config: &Config, printer: &Printer) -> Result<Option<bool>, Failure> {
+pub(super) async fn ask(
+    config: &Config,
+    is_member: bool,
+    printer: &Printer,
+) -> Result<Option<bool>, Failure> {
     let has_decided = config.allow_users.is_some() || config.extra()?.require_isolation.is_some();
-    if has_decided || !printer.can_ask() || !may_run_others(config) || can_isolate().await {
+    if has_decided
+        || !printer.can_ask()
+        || !may_run_others(config, is_member)
+        || can_isolate().await
+    {
         return Ok(None);
     }
 
@@ -27,7 +34,7 @@ pub(super) async fn ask(config: &Config, printer: &Printer) -> Result<Option<boo
 }
 
 /// The question comes before the daemon has looked for GPUs, because jobs may start at once.
-fn may_run_others(config: &Config) -> bool {
+fn may_run_others(config: &Config, is_member: bool) -> bool {
     let may_have_gpus = match config.gpus.as_str() {
         "none" => false,
         "auto" => {
@@ -35,6 +42,6 @@ fn may_run_others(config: &Config) -> bool {
         }
         _ => true,
     };
-    let is_upgraded = setup::is_member(&config.paths) && !is_private(&config.paths.dir);
+    let is_upgraded = is_member && !is_private(&config.paths.dir);
     !rustix::process::geteuid().is_root() && (may_have_gpus || is_upgraded && config.tasks_max > 0)
 }
