@@ -86,6 +86,22 @@ async fn the_outcome_of_a_task_is_recorded_on_a_full_disk() {
     mesh.stop().await.unwrap();
 }
 
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_job_with_a_shared_path_waits_for_the_full_disk_of_the_only_server() {
+    let Some((mesh, disk)) = with_small_disk(16).await else { return };
+    let alpha = &mesh.nodes[0];
+    let root = project(&mesh, "project", &[("job.sh", "echo 1 > runs/a"), ("runs/a", "")]);
+    disk.fill().unwrap();
+    let is_full = |view: &View| view.nodes.iter().any(|node| node.state == NodeStatus::DiskFull);
+    alpha.until("the disk is full", |view| is_full(view).then_some(())).await.unwrap();
+
+    let line = ["-G1", "--start-timeout=1s", "--out-shared=runs", "sh", "job.sh"];
+    let told = text(&run(alpha, &root, &line).await.stderr);
+    assert!(told.contains("on beta") && !told.contains("no node that is up"), "{told}");
+    mesh.stop().await.unwrap();
+}
+
 /// A node with a full disk reports that, gets no new jobs, and recovers by itself.
 #[deadline::test]
 async fn a_node_with_a_full_disk_is_closed_until_there_is_room() {

@@ -104,6 +104,10 @@ fn for_shared_path(
         Err(obstacle) => matches!(obstacle, Obstacle::Reserved { .. }),
     };
     let mut open: Vec<_> = all.iter().filter(is_open).collect();
+    if open.is_empty() {
+        // The job waits for disk space, as a job without a shared path does.
+        open.extend(all.iter().filter(|node| matches!(node.choice, Err(Obstacle::DiskFull(..)))));
+    }
     open.order_by_cached_key(|NodeChoice { report, choice, .. }| {
         // All elements run on that node, so the tightest fit would be the slowest.
         let node = mesh.nodes.get(&report.node).filter(|_| has_several && job.need.gpus > 0);
