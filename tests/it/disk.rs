@@ -96,7 +96,7 @@ async fn a_job_with_a_shared_path_waits_for_the_full_disk_of_the_only_server() {
     let is_full = |view: &View| view.nodes.iter().any(|node| node.state == NodeStatus::DiskFull);
     alpha.until("the disk is full", |view| is_full(view).then_some(())).await.unwrap();
 
-    let line = ["-G1", "--start-timeout=1s", "--out-shared=runs", "sh", "job.sh"];
+    let line = ["--start-timeout=1s", "--out-shared=runs", "sh", "job.sh"];
     let told = text(&run(alpha, &root, &line).await.stderr);
     assert!(told.contains("on beta") && !told.contains("no node that is up"), "{told}");
     mesh.stop().await.unwrap();

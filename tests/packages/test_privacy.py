@@ -180,10 +180,9 @@ def test_a_node_that_cannot_isolate_jobs_asks_in_a_terminal(new_machine, answer)
     server = prepare(new_machine("server", prepare=forbid_namespaces), "ada")
     start = f"gpuvine start --new --user ada {SERVER} 2>&1"
     if answer:
-        # The filter of system calls applies only to the processes that systemd starts.
-        start = (
-            f"sudo systemd-run --pipe --uid ada -p PAMName=login script -qec '{start}' /dev/null"
-        )
+        # The filter applies only below systemd. In a chroot, the terminal gets no namespaces either.
+        server.run("mount --make-rprivate /; mount --rbind / /mnt", "root")
+        start = f"sudo -E chroot --userspec ada /mnt script -qec '{start}' /dev/null"
 
     told = server.run(start, typed=f"{answer}\n")
     assert "can read and change all your files" in told
