@@ -96,9 +96,19 @@ async fn a_job_with_a_shared_path_waits_for_the_full_disk_of_the_only_server() {
     let is_full = |view: &View| view.nodes.iter().any(|node| node.state == NodeStatus::DiskFull);
     alpha.until("the disk is full", |view| is_full(view).then_some(())).await.unwrap();
 
-    let line = ["--start-timeout=1s", "--out-shared=runs", "sh", "job.sh"];
-    let told = text(&run(alpha, &root, &line).await.stderr);
-    assert!(told.contains("on beta") && !told.contains("no node that is up"), "{told}");
+    let job = async {
+        let output = run(alpha, &root, &["--out-shared=runs", "sh", "job.sh"]).await;
+        assert_eq!(code(&output), 0, "{output:?}");
+    };
+    let make_room = async {
+        let mut seen = 0;
+        while alpha.client().jobs(false).await.unwrap().is_empty() {
+            seen = alpha.client().changes(seen).await.unwrap();
+        }
+        disk.free().unwrap();
+    };
+    tokio::join!(job, make_room);
+    assert_eq!(std::fs::read_to_string(root.join("runs/a")).unwrap(), "1\n");
     mesh.stop().await.unwrap();
 }
 
