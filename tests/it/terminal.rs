@@ -214,5 +214,9 @@ async fn a_program_that_handles_only_sigint_gets_that() {
 /// Before the fix, bash started the next command.
 #[deadline::test]
 async fn ctrl_c_ends_a_script_and_not_only_a_command_of_it() {
-    ends_with(130, "sh -c 'echo > $0; exec sleep 1000' $0; exit 9").await;
+    // Bash handles SIGINT only once it waits, and a shell can lose that signal during `exec`. So
+    // the last program reports the start, after bash has its handler.
+    let script = r#"sh -c 'until grep -q "^SigCgt.*[2367abef]$" /proc/$PPID/status; do :; done
+        echo > $0.line; exec cat $0.line ${0%/*}/go > $0' $0; exit 9"#;
+    ends_with(130, script).await;
 }
