@@ -23,6 +23,7 @@ pub(crate) const ON_NODE: &str = "node:";
 pub(crate) const HUB: &str = ".gpuvine-hub";
 
 /// The variable that keeps the libraries of Hugging Face from asking the Hub.
+#[cfg(feature = "daemon")]
 pub(crate) const HUB_OFFLINE: &str = "HF_HUB_OFFLINE";
 
 /// A model of Hugging Face that a job has got as data.

@@ -140,6 +140,8 @@ impl Node {
         self.follow_closing(node, turn);
         if leaving {
             self.tell_election(election::Input::Left(node), turn);
+        } else {
+            self.election.on_staying(node);
         }
         if self.election.is_controller() && !turn.presenting {
             self.tell_controller(controller::Input::FleetChanged(node), turn);

@@ -274,6 +274,14 @@ impl Election {
         }
     }
 
+    /// A guest follows a controller again whose goodbye was from before its restart. Other nodes
+    /// end that vacancy with a claim.
+    pub(crate) fn on_staying(&mut self, node: NodeId) {
+        if self.is_guest && self.lost == Some(Why::Left { before: node }) {
+            self.lost = None;
+        }
+    }
+
     fn on_linked(&mut self, node: NodeId, now: Instant, out: &mut Outbox<Effect>) {
         self.links.insert(node);
         if let Some(claim) = &self.followed {

@@ -109,7 +109,9 @@ fn a_guest_without_a_network_claims_no_term_and_finds_its_controller_again() {
 #[test]
 fn a_guest_returns_to_a_lower_term_when_its_controller_is_expelled() {
     let mut mesh = Mesh::new(&[1]);
-    let (server, guest, expelled) = (mesh.ids[0], key(1).id(), key(2));
+    let server = mesh.ids[0];
+    let guest = key(1).id();
+    let expelled = key(2);
     let rights = Rights { submit: true, ..Rights::NONE };
     mesh.nodes.insert(guest, Node::new(Config { rights, ..config(1, None) }, mesh.now));
     mesh.ids.push(guest);
