@@ -12,6 +12,9 @@ pub(crate) struct Hiding {
     pub(crate) hidden: Vec<PathBuf>,
     /// Exceptions in the hidden paths.
     pub(crate) open: Vec<OpenPath>,
+    /// The open paths that the owner has not chosen. Each counts only if it leads to a file with
+    /// its own name, because an earlier task may have put a link there.
+    pub(crate) installers: Vec<PathBuf>,
     /// Folders with programs that the node's owner runs.
     pub(crate) read_only: Vec<PathBuf>,
     /// Folders whose entries stay as they are at the task's start. A hidden entry would lose its

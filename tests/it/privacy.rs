@@ -165,6 +165,19 @@ async fn only_the_owners_jobs_see_the_home_directory() {
 }
 
 #[deadline::test]
+async fn a_link_in_the_place_of_an_installer_opens_only_that_installer() {
+    let Some(mut lab) = Lab::new(&["--user", "ada"], "").await else { return };
+    let bob = lab.laptop("bob").await;
+    let links = "cd ~/.local/bin; mkdir ../pipx; echo uv > ../pipx/uv
+        ln -s ../pipx/uv uv; ln -s ~ pixi; ln -s ~/notes micromamba";
+    lab.as_owner(links).await;
+
+    let read = r#"cd "$H/.local/bin"; cat uv pixi/notes micromamba"#;
+    assert_eq!(lab.job(bob, &[], read).await, "uv\n");
+    lab.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 async fn a_project_may_have_a_path_in_the_hidden_home() {
     let Some(mut lab) = Lab::new(&["--user", "ada"], "").await else { return };
     let bob = lab.laptop("bob").await;

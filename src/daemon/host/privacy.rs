@@ -184,7 +184,8 @@ fn all_but_keys(mut hiding: Hiding, homes: &[PathBuf]) -> Hiding {
 fn only_open_paths(mut hiding: Hiding, homes: &[PathBuf]) -> Hiding {
     hide(&mut hiding, homes.to_vec());
     hide(&mut hiding, expand_list(OUTSIDE_OF_HOME, homes));
-    let installers = installers_of_user().flat_map(|path| expand(path, homes));
+    hiding.installers = installers_of_user().flat_map(|path| expand(path, homes)).collect();
+    let installers = hiding.installers.iter().cloned();
     hiding.open.extend(installers.map(|path| OpenPath { path, is_writable: false }));
 
     for home in homes {

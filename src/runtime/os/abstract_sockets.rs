@@ -4,13 +4,15 @@
 //! connect to them. Python's `multiprocessing` runs what arrives at one.
 
 use std::io;
+use std::sync::LazyLock;
 
 #[cfg(target_os = "linux")]
 use landlock::{CompatLevel, Compatible as _, Ruleset, RulesetAttr as _, RulesetCreated, Scope};
 
 /// Whether the kernel can do it.
 pub(crate) fn can_separate() -> bool {
-    ruleset().is_ok()
+    static CAN_SEPARATE: LazyLock<bool> = LazyLock::new(|| ruleset().is_ok());
+    *CAN_SEPARATE
 }
 
 /// Lets this process and its future children connect only to each other's abstract sockets.

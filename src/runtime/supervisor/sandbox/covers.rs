@@ -3,6 +3,7 @@
 //! A hidden folder is covered by an empty, read-only file system, in which the open paths are
 //! mounted again. A hidden file or socket is covered by `/dev/null`.
 
+use std::cell::LazyCell;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
@@ -39,6 +40,7 @@ pub(super) struct Covers<'a> {
 impl<'a> Covers<'a> {
     pub(super) fn new(hiding: &'a Hiding, state: [&'a Path; 2]) -> Self {
         let mut visible = hiding.open.clone();
+        visible.retain(|open| !hiding.installers.contains(&open.path) || is_installer(&open.path));
         visible.extend(state.map(|path| OpenPath { path: path.into(), is_writable: true }));
         visible.sort_unstable();
         visible.dedup();
@@ -169,6 +171,11 @@ impl<'a> Covers<'a> {
     }
 }
 
+/// Tools such as pipx install a link to a program.
+fn is_installer(path: &Path) -> bool {
+    path.canonicalize().is_ok_and(|file| file.is_file() && file.file_name() == path.file_name())
+}
+
 fn is_unreachable(error: &io::Error) -> bool {
     Errno::from_io_error(error).is_some_and(|errno| UNREACHABLE.contains(&errno))
 }
@@ -197,17 +204,14 @@ fn pin_parents(path: &Path) -> io::Result<()> {
     let can_be_renamed = |folder: &&Path| {
         folder.parent().is_some_and(|parent| access(parent, Access::WRITE_OK).is_ok())
     };
+    // Each further mount of a folder would copy all mounts in that folder.
+    let mounts = LazyCell::new(|| mount_table::read().unwrap_or_default());
     for folder in path.ancestors().skip(1).filter(can_be_renamed) {
-        if !is_mount_point(folder) {
+        if mounts.iter().all(|mount| mount.point != folder) {
             bind(folder, folder)?;
         }
     }
     Ok(())
-}
-
-/// Each further mount of a folder would copy all mounts in that folder.
-fn is_mount_point(folder: &Path) -> bool {
-    mount_table::read().is_ok_and(|mounts| mounts.iter().any(|mount| mount.point == folder))
 }
 
 fn make_mount_point(source: &OwnedFd, at: &Path) -> io::Result<()> {
