@@ -1,6 +1,7 @@
 //! What tasks keep on a node's disk: their folders, output, copies, data and caches.
 
 pub(super) mod archive;
+pub(crate) mod beside_project;
 pub(super) mod blank_folder;
 pub(super) mod caches;
 pub(super) mod copies;

@@ -16,6 +16,7 @@ use rustix::io::Errno;
 use rustix::path::Arg;
 use rustix::process::geteuid;
 
+use super::beside_project;
 use super::task_state::{
     ABOUT, BEGUN, OUTCOME, RESERVE, SOCKET, SPARE, make_dir, open_read, task_of,
 };
@@ -61,6 +62,7 @@ pub(crate) fn make(folder: &Path) -> io::Result<()> {
 /// The outputs of a task, if they are small and complete and the task left no other files.
 /// Removes its private folder in that case, and always what has ended with the task.
 pub(crate) fn pack(folder: &Path, totals: Offsets) -> Option<[Vec<u8>; 2]> {
+    beside_project::rescue(folder).ok()?;
     for ended in [TEMPORARY, SCRATCH].map(|name| folder.join(name)) {
         // They have contents only if the supervisor was killed. What stays goes with the folder.
         let _ = or_nothing(fs::remove_dir(&ended)).or_else(|_| remove(&ended));

@@ -50,6 +50,7 @@ use crate::runtime::os::account::Account;
 use crate::runtime::os::control_groups::ControlGroups;
 use crate::runtime::os::programs::shown_program;
 use crate::runtime::protocol::Start;
+use crate::runtime::storage::beside_project;
 use crate::runtime::storage::copies::Project;
 use crate::runtime::storage::task_folders::{SCRATCH, TEMPORARY, WORK, remove};
 use crate::runtime::storage::task_state::make_dir;
@@ -301,6 +302,9 @@ impl Sandbox {
         fchdir(&self.tasks)?;
         std::env::set_current_dir(folder.file_name().unwrap_or_default())?;
         let kept = self.mirrors.drain(..).try_for_each(|mirror| mirror.write_back(account));
+        if kept.is_err() {
+            beside_project::rescue(Path::new("."))?;
+        }
         // The daemon tries again when it archives the task.
         let _ = remove(Path::new(SCRATCH));
         kept

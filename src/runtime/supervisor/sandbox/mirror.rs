@@ -20,11 +20,9 @@ use super::mounts::{bind, give, make_own, make_read_only, path_of, show_entry};
 use super::{open_folder, scratch};
 use crate::runtime::environment::PATH;
 use crate::runtime::os::account::Account;
+use crate::runtime::storage::beside_project::{MIRROR, RESCUED};
 
 use crate::runtime::supervisor::temporary::names;
-
-/// The name of the mirror among the task's scratch folders.
-const MIRROR: &str = "mirror";
 
 /// Most entries of a folder that gets a mirror. Each takes a mount.
 const ENTRIES_MAX: usize = 2_000;
@@ -158,7 +156,11 @@ impl Mirror {
         let copied = account.map_or_else(copy, |account| account.call(copy).flatten());
         fchdir(task)?;
         copied.map_err(|error| {
-            io::Error::other(format!("cannot keep its new files in {}: {error}", real.display()))
+            io::Error::other(format!(
+                "cannot keep its new files in {}: {error}; `gpuvine pull --all` gets them as \
+                 {RESCUED}-*",
+                real.display()
+            ))
         })
     }
 

@@ -1,0 +1,78 @@
+//! Keeps the files that a task has created beside its project, if they could not be copied to their
+//! place on the node (`supervisor/sandbox/mirror.rs`). They become files of the task's project.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use super::copies::Project;
+use super::task_folders::{SCRATCH, WORK, remove};
+
+/// How the names of mirrors begin among the scratch folders of a task.
+pub(crate) const MIRROR: &str = "mirror";
+
+/// How their names begin in the project.
+pub(crate) const RESCUED: &str = "beside-project";
+
+/// Moves each mirror that has data into the project. The task must have no processes or mounts.
+pub(crate) fn rescue(task: &Path) -> io::Result<()> {
+    let project = Project::place(&task.join(WORK));
+    for mirror in entries(&task.join(SCRATCH)) {
+        let name = mirror.file_name().unwrap_or_default().to_string_lossy();
+        let Some(number) = name.strip_prefix(MIRROR) else { continue };
+        let (written, mount_points): (Vec<_>, Vec<_>) =
+            entries(&mirror).partition(|path| has_data(path));
+        if written.is_empty() {
+            continue;
+        }
+
+        // The task may have replaced its project by a link.
+        if !project.symlink_metadata()?.is_dir() {
+            return Err(io::ErrorKind::NotADirectory.into());
+        }
+        for path in mount_points {
+            fs::remove_file(&path).or_else(|_| remove(&path))?;
+        }
+        fs::rename(&mirror, project.join(format!("{RESCUED}{number}")))?;
+    }
+    Ok(())
+}
+
+fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+fn has_data(top: &Path) -> bool {
+    let mut paths = vec![top.to_owned()];
+    while let Some(path) = paths.pop() {
+        match path.symlink_metadata() {
+            Ok(found) if found.is_dir() => paths.extend(entries(&path)),
+            Ok(found) if found.is_file() && found.len() > 0 => return true,
+            _ => {}
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::stream::Offsets;
+    use crate::runtime::storage::task_folders::pack;
+
+    #[test]
+    fn the_files_beside_the_project_of_a_killed_task_are_kept() {
+        let task = tempfile::tempdir().unwrap();
+        let project = Project::place(&task.path().join(WORK));
+        let mirror = task.path().join("scratch/mirror-0");
+        for folder in [&project, &mirror.join("runs"), &mirror.join("mount-point")] {
+            fs::create_dir_all(folder).unwrap();
+        }
+        fs::write(mirror.join("runs/model"), "weights").unwrap();
+
+        assert_eq!(pack(task.path(), Offsets::default()), None);
+
+        let rescued = project.join("beside-project-0");
+        assert_eq!(entries(&rescued).collect::<Vec<_>>(), [rescued.join("runs")]);
+        assert_eq!(fs::read_to_string(rescued.join("runs/model")).unwrap(), "weights");
+    }
+}
