@@ -11,6 +11,7 @@ pub(super) mod hub;
 pub(super) mod image;
 pub(crate) mod news;
 mod once_ignored;
+mod outgoing;
 pub(super) mod packages;
 mod packs;
 pub(crate) mod revision;

@@ -12,6 +12,7 @@ use super::hashes::{Hashes, UNASKED_READ_MAX};
 use super::once_ignored::OnceIgnored;
 use super::scan::{Earlier, Scan, What, scan};
 use crate::client::Error;
+use crate::client::project::outgoing::{Asked, Private, may_leave};
 use crate::content::PrivateFolders;
 use crate::content::edits::version_of;
 use crate::model::edits::{ProjectState, Skipped, Version};
@@ -54,8 +55,10 @@ impl Memory {
                 ancestors(&found.path).take_while(|path| !common.contains_key(Bytes::new(path)));
             let ignored = new.filter(|path| {
                 let is_folder = *path != found.path || found.what == What::Folder;
+                let is_included = source.included.iter().any(|named| path_of(path) == named);
+                let asked = if is_included { Asked::ByUser } else { Asked::WithProject };
                 self.ignored.contains(&source.root, path_of(path), is_folder)
-                    && !source.included.iter().any(|named| path_of(path) == named)
+                    && !may_leave(Private::OnceIgnoredFile, asked)
             });
             let Some(topmost) = ignored.last() else { return true };
             held.insert(topmost.to_vec(), Skipped::WasIgnored);

@@ -12,16 +12,13 @@ use serde::Deserialize;
 
 use crate::api::NodeView;
 use crate::client::job::JobOptions;
+use crate::client::project::outgoing::{Asked, Private, may_leave};
 use crate::client::project::packages;
 use crate::model::image::{RegistryLogin, is_archive, qualified, registry_of};
 use crate::model::shell_command::ShellCommand;
 
 /// Docker's name for the login at Docker Hub.
 const DOCKER_HUB: &str = "https://index.docker.io/v1/";
-
-/// After a login in a browser, Docker stores the OAuth tokens of the whole account under keys that
-/// end like this. They are no logins at a registry.
-const ACCOUNT_TOKENS: [&str; 2] = ["/v1/access-token", "/v1/refresh-token"];
 
 /// Most bytes of a login. The keys of Google and the tokens of Amazon have about 3,000.
 const BYTES_MAX: usize = 16 * 1024;
@@ -61,7 +58,8 @@ pub(in crate::client) fn obstacle(
     job: &JobOptions,
     nodes: &[NodeView],
 ) -> Option<String> {
-    if job.named_by_project.contains(image) {
+    let asked = if job.named_by_project.contains(image) { Asked::ByName } else { Asked::ByUser };
+    if !may_leave(Private::Login(&registry_of(image)), asked) {
         let option = ShellCommand::new("--image").arg(image);
         return Some(format!("only the project names the image; to send it, add {option}"));
     }
@@ -139,7 +137,7 @@ fn best_match<T>(entries: Option<BTreeMap<String, T>>, image: &str) -> Option<(S
     };
 
     let mut entries = entries?;
-    entries.retain(|key, _| !ACCOUNT_TOKENS.iter().any(|end| key.ends_with(end)));
+    entries.retain(|key, _| may_leave(Private::Login(key), Asked::ByUser));
     let matching = entries.into_iter().filter(|(key, _)| length(key).is_some());
     matching.max_by_key(|(key, _)| (length(key), key == DOCKER_HUB, !key.contains("://")))
 }

@@ -11,6 +11,7 @@ use std::path::Path;
 use serde_bytes::ByteBuf;
 
 use super::{Found, LINK_TO, LeftOut, Scan, What};
+use crate::client::project::outgoing::{Asked, Private, may_leave};
 use crate::content::Selection;
 use crate::model::files::{join, split};
 
@@ -100,8 +101,16 @@ impl Earlier {
 
     /// Whether to look at something that git ignores. `--out .` does not send `.env`.
     pub(super) fn wants(&self, path: &[u8], may_be_folder: bool) -> bool {
-        let selection = if split(path).1.starts_with(b".") { &self.specific } else { &self.all };
-        selection.has(path) || may_be_folder && selection.reaches(path)
+        let means =
+            |selection: &Selection| selection.has(path) || may_be_folder && selection.reaches(path);
+        let asked = if means(&self.specific) {
+            Asked::ByName
+        } else if means(&self.all) {
+            Asked::WithProject
+        } else {
+            Asked::Not
+        };
+        may_leave(Private::IgnoredFile(split(path).1), asked)
     }
 
     /// Removes the earlier results from a scan if they are not sent.

@@ -1,0 +1,41 @@
+//! Decides which private files and logins may leave the user's machine.
+//!
+//! The ignore rules (`rules.rs`) say which files are private. All other files of a project are
+//! sent.
+
+/// Something that stays on the user's machine unless it is asked for.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Private<'a> {
+    /// A file or folder that git ignores, with its name.
+    IgnoredFile(&'a [u8]),
+    /// A file that a rule has ignored at an earlier submission or `sync`.
+    OnceIgnoredFile,
+    /// A login of Docker or podman, with the key under which it is stored.
+    Login(&'a str),
+}
+
+/// How a job asks for something, from the least to the most deliberate way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Asked {
+    Not,
+    /// By a pattern that means the whole project, such as `--out .`.
+    WithProject,
+    /// By an option that may come from the files of a cloned project.
+    ByName,
+    /// By an option that the user has typed.
+    ByUser,
+}
+
+/// After a login in a browser, Docker stores the OAuth tokens of the whole account under keys that
+/// end like this. They are no logins at a registry.
+const ACCOUNT_TOKENS: [&str; 2] = ["/v1/access-token", "/v1/refresh-token"];
+
+pub(super) fn may_leave(private: Private<'_>, asked: Asked) -> bool {
+    match private {
+        // Hidden files, such as `.env`, are more often secrets than results.
+        Private::IgnoredFile([b'.', ..]) => asked >= Asked::ByName,
+        Private::IgnoredFile(_) => asked >= Asked::WithProject,
+        Private::Login(key) if ACCOUNT_TOKENS.iter().any(|end| key.ends_with(end)) => false,
+        Private::OnceIgnoredFile | Private::Login(_) => asked == Asked::ByUser,
+    }
+}
