@@ -6,7 +6,7 @@ import excuses
 from jobs import Job
 from machines import soon
 
-ACCEPTED = re.compile(r"gpuvine: (job \w{12}\b|\w+ accepted)")
+ACCEPTED = re.compile(r"gpuvine: (job \w{12}\b|\w+ accepted)|sbatch: error: .* was rejected: ")
 # These lines take nothing from a job. Any other line is a warning, and needs a cause.
 NOTICES = (
     "the job starts with the ",
