@@ -167,6 +167,11 @@ impl Token {
         Ok(self.claims(mesh)?.ticket)
     }
 
+    /// Whether a node that joins with this token belongs to a named user.
+    pub(crate) fn names_user(&self, mesh: MeshId) -> bool {
+        self.claims(mesh).is_ok_and(|claims| claims.user.is_some())
+    }
+
     /// Binds the token to a node, offline. This cannot be undone.
     ///
     /// # Errors

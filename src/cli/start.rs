@@ -120,7 +120,8 @@ pub(crate) async fn run(
     if !setup::is_member(&paths) && running.is_none() {
         refuse_taken_ports(&config.listen, &args)?;
     }
-    let requires_isolation = consent::ask(&config, setup::is_member(&paths), printer).await?;
+    let joining = consent::Joining::new(setup::is_member(&paths), &args, ticket.as_ref());
+    let requires_isolation = consent::ask(&config, joining, printer).await?;
     let user = become_member(&args, ticket.is_some(), &paths, printer).await?;
     if let Some(ticket) = ticket.as_ref().filter(|_| running.is_none()) {
         setup::join(&paths, ticket)?;

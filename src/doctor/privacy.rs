@@ -3,12 +3,15 @@
 use std::fs;
 use std::path::PathBuf;
 
+use nix::unistd::{Uid, User};
+
 use super::{Finding, Machine, command_for};
 use crate::api::{NodeStatus, NodeView};
 use crate::config::Config;
 use crate::config::privacy::is_private;
 use crate::model::compat::features::Release;
 use crate::model::compat::sentences::Sentence;
+use crate::model::report::STORE_FOR_ALL;
 use crate::model::shell_command::ShellCommand;
 use crate::runtime::os::abstract_sockets;
 
@@ -53,17 +56,13 @@ fn missing_paths(config: &Config) -> Vec<Finding> {
 fn reach_of_others(node: &NodeView, config: &Config) -> Option<Finding> {
     let runs_jobs =
         node.state != NodeStatus::Guest && (config.tasks_max > 0 || node.gpus_total > 0);
-    let is_only_for_owner = node.allow_users.as_ref().is_some_and(|users| {
-        config.allow_users.is_none() || users.iter().all(|user| Some(user) == node.user.as_ref())
-    });
-    if rustix::process::geteuid().is_root() || !runs_jobs || is_only_for_owner {
+    if rustix::process::geteuid().is_root() || !runs_jobs || is_only_for_owner(node) {
         return None;
     }
 
     let gpuvine = command_for(&config.paths);
     if node.gpus_note.as_ref().is_some_and(|note| Sentence::NotIsolated.find_in(note).is_some()) {
-        let owner = node.user.clone().or_else(|| std::env::var("USER").ok());
-        let only_owner = ShellCommand::new("start --allow-users").args(owner);
+        let only_owner = ShellCommand::new("start --allow-users").args(owner_of(node));
         return Some(Finding::warning(CHECK, NOT_ISOLATED).fix(format!("{gpuvine} {only_owner}")));
     }
     if Release::of(&node.version) < Release::V0_4 {
@@ -100,6 +99,19 @@ fn reach_of_others(node: &NodeView, config: &Config) -> Option<Finding> {
         );
     }
     Some(Finding::ok(CHECK, found))
+}
+
+/// Whether a node admits only its owner. An account with the same name on another machine may be
+/// another person.
+pub(crate) fn is_only_for_owner(node: &NodeView) -> bool {
+    let owner = owner_of(node);
+    node.allow_users.as_ref().is_some_and(|users| {
+        users.iter().all(|user| Some(user) == owner.as_ref() || user == STORE_FOR_ALL)
+    })
+}
+
+fn owner_of(node: &NodeView) -> Option<String> {
+    node.user.clone().or_else(|| Some(User::from_uid(Uid::effective()).ok()??.name))
 }
 
 fn has_x_server() -> bool {

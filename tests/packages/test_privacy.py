@@ -1,5 +1,6 @@
 """The README's set-up with three accounts. Each has a laptop, and ada also owns the server."""
 
+import json
 import shlex
 import shutil
 import zipfile
@@ -172,13 +173,14 @@ def test_a_node_of_0_3_prints_the_command_that_closes_it(new_machine):
     assert laptop.run(look, "bob") == "done\n"
 
 
+@pytest.mark.parametrize("options", [f"--user ada {SERVER}", "--gpus none"])
 @pytest.mark.parametrize("answer", ["n", "y", None])
-def test_a_node_that_cannot_isolate_jobs_asks_in_a_terminal(new_machine, answer):
+def test_a_node_that_cannot_isolate_jobs_asks_in_a_terminal(new_machine, answer, options):
     def forbid_namespaces(machine):
         machine.boot_options.append("--system-call-filter=~unshare")
 
     server = prepare(new_machine("server", prepare=forbid_namespaces), "ada")
-    start = f"gpuvine start --new --user ada {SERVER} 2>&1"
+    start = f"gpuvine start --new {options} 2>&1"
     if answer:
         # The filter applies only below systemd. In a chroot, the terminal gets no namespaces either.
         server.run("mount --make-rprivate /; mount --rbind / /mnt", "root")
@@ -187,6 +189,7 @@ def test_a_node_that_cannot_isolate_jobs_asks_in_a_terminal(new_machine, answer)
     told = server.run(start, typed=f"{answer}\n")
     assert "can read and change all your files" in told
     assert ("[y/N]" in told) == bool(answer)
-    assert ("only for ada" in server.run("gpuvine nodes")) == (answer == "n")
+    [node] = json.loads(server.run("gpuvine nodes --json"))
+    assert (node.get("allow_users") == ["ada"]) == (answer == "n")
     assert "[y/N]" not in server.run(start, typed="\n")
-    server.run("gpuvine run true")
+    server.run("gpuvine run -G0 true")

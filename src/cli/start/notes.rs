@@ -2,6 +2,8 @@
 
 use crate::api::{NodeStatus, NodeView, messages};
 use crate::config::Config;
+use crate::doctor::privacy::is_only_for_owner;
+use crate::model::report::{ON_ANY_MACHINE, STORE_FOR_ALL};
 
 /// A background program on a Mac does not have the permissions of the terminal.
 pub(super) const MAC_NETWORK: &str =
@@ -20,12 +22,15 @@ pub(super) fn guests(node: &NodeView, config: &Config, account: Option<&str>) ->
     }
     let whose = match &node.allow_users {
         Some(users) if users.is_empty() => return None,
-        Some(_) if config.allow_users.is_none() => {
+        Some(_) if config.allow_users.is_none() && is_only_for_owner(node) => {
             return Some(
                 "only your own jobs run on this machine; --allow-users admits others".into(),
             );
         }
-        Some(users) => messages::list(users),
+        Some(users) => {
+            let users = users.iter().filter(|user| *user != STORE_FOR_ALL);
+            messages::list(users.map(|user| user.replace(ON_ANY_MACHINE, " on any machine")))
+        }
         None => "all members".into(),
     };
     let runs_as = match (account, &config.task_user) {

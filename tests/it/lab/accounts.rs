@@ -39,7 +39,7 @@ async fn start_says_whose_jobs_run_under_which_account_and_warns_of_wsl() {
     let Some(lan) = lan(1) else { return };
     let desktop = Host::boot(&lan, 0, "desktop").await;
     let told = desktop.run_as("ada", "gpuvine start --new 2>&1").await;
-    assert!(told.contains("only your own jobs run on this machine"), "{told}");
+    assert!(told.contains("ada on any machine can run on this machine"), "{told}");
     let open = "WSL_DISTRO_NAME=Ubuntu gpuvine start --allow-users '*' 2>&1";
     let told = desktop.run_as("ada", open).await;
     let guests = "jobs of all members can run on this machine as your account ada, if they name it";
