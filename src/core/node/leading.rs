@@ -36,6 +36,13 @@ impl Node {
                 election::Effect::StoreTerm(term) => turn.out.push(Effect::StoreTerm(term)),
             }
         }
+        // A claim can arrive after the news of its signer's death. The other standbys may be guests
+        // that have given up that controller, and those neither confirm a suspicion nor claim.
+        if let Some(controller) = self.election.suspected()
+            && self.directory.get(controller).is_some_and(|entry| !entry.is_alive())
+        {
+            self.tell_election(election::Input::Down(controller), turn);
+        }
         self.note_vacancy(turn);
     }
 

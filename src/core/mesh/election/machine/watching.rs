@@ -18,6 +18,11 @@ impl Election {
         self.watch.ping_at
     }
 
+    /// The controller, if this standby suspects it and has not given it up yet.
+    pub(crate) fn suspected(&self) -> Option<NodeId> {
+        if self.watch.suspects && self.lost.is_none() { self.controller() } else { None }
+    }
+
     /// How long the controller took for an answer, if that is to the ping that is being timed.
     pub(crate) fn round_trip(
         &mut self,
