@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::Path;
 
+use crate::clock;
 use self::arrival::Homecoming;
 pub(super) use self::paths::named;
 use self::registry::{Record, Registry};
@@ -61,7 +62,7 @@ impl OtherJobs {
         let (mut stages, mut held, mut records) = (Stages::default(), Vec::new(), BTreeSet::new());
         if (has_results || !after.is_empty()) && !registry.all()?.is_empty() {
             let what = || "getting the shared files of earlier jobs".to_owned();
-            let homecoming = Homecoming { registry: &registry, client };
+            let homecoming = Homecoming { registry: &registry, client, until: clock::now() };
             let _lock =
                 Notice::new(progress, quiet).during(what, homecoming.of_unused(progress)).await?;
             for record in registry.all()? {

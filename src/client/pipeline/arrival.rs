@@ -11,7 +11,7 @@ use super::paths::shown;
 use super::registry::{Record, Registry};
 use crate::api::client::{Client, Presence};
 use crate::api::disk::Delivered;
-use crate::api::{Code, DeliveryState, JobStatus, JobView, NodeView};
+use crate::api::{Code, DeliveryState, JobStatus, JobView};
 use crate::client::Error;
 use crate::client::progress::{Notice, Progress, TRY_AGAIN};
 use crate::client::results::{Arriving, Phase, Received};
@@ -21,7 +21,7 @@ use crate::model::compat::reasons::Omission;
 use crate::model::pipeline::Pipeline;
 use crate::model::results::pause_after;
 use crate::model::text::printable;
-use crate::model::time::Duration;
+use crate::model::time::{Duration, Instant};
 
 /// How long a machine that has just woken up may take to find a node.
 const FOUND_WITHIN: Duration = Duration::from_secs(10);
@@ -40,17 +40,9 @@ pub(crate) async fn shared_paths(
         return Ok(None);
     }
     let registry = Registry { folder: pipeline.registry.clone().into() };
-    let until = clock::now() + FOUND_WITHIN;
-    let is_awaited = |node: &NodeView| {
-        !node.state.is_alive()
-            && paths.iter().any(|it| it.node.to_string() == node.id && registry.has(it.id))
-    };
-    while clock::now() < until && client.members().await.is_ok_and(|all| all.iter().any(is_awaited))
-    {
-        tokio::time::sleep(TRY_AGAIN).await;
-    }
     let _lock = registry.lock().await?;
-    let (homecoming, mut failure) = (Homecoming { registry: &registry, client }, None);
+    let homecoming = Homecoming { registry: &registry, client, until: clock::now() + FOUND_WITHIN };
+    let mut failure = None;
     let jobs = client.until_answered(async |it| it.jobs(false).await).await?;
     for record in registry.all()?.iter().filter(|record| paths.contains(&&record.shared)) {
         let has_used = has_run && pipeline.shared.contains(&record.shared);
@@ -77,6 +69,8 @@ fn has_ended_well(job: &JobView) -> bool {
 pub(super) struct Homecoming<'a> {
     pub(super) registry: &'a Registry,
     pub(super) client: &'a Client,
+    /// Until when it waits for a node that is not up.
+    pub(super) until: Instant,
 }
 
 impl Homecoming<'_> {
@@ -119,7 +113,7 @@ impl Homecoming<'_> {
                 ..Received::nothing()
             })
         };
-        match self.client.presence(&node).await? {
+        match self.presence(&node).await? {
             Some(Presence::Gone) => return gone("its node was expelled", true).await,
             Some(Presence::Up) => {}
             _ => return Err(Code::NoAnswer.error("that node is not up").into()),
@@ -165,6 +159,16 @@ impl Homecoming<'_> {
             }
         }
         Ok(received)
+    }
+
+    async fn presence(&self, node: &str) -> Result<Option<Presence>, Error> {
+        loop {
+            let presence = self.client.presence(node).await?;
+            if presence != Some(Presence::Away) || clock::now() >= self.until {
+                return Ok(presence);
+            }
+            tokio::time::sleep(TRY_AGAIN).await;
+        }
     }
 
     /// Ends the record of a path that none of these jobs uses any more. Returns false if another
