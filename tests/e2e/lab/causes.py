@@ -283,6 +283,11 @@ def has_no_files(claim):
     return not events_before(claim, "read", claim.during[0]) or files_were_given_up(claim)
 
 
+def another_copy_began_fresh(claim):
+    own = [job for job in claim.lab.jobs.values() if job.machine == claim.job.machine]
+    return any(job.is_fresh and claim.places <= job.named for job in own)
+
+
 def place_is_missing(claim):
     """A node keeps only what a job has written, and a later attempt may not have got that far."""
     writes = events_before(claim, "wrote", claim.during[0])

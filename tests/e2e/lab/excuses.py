@@ -61,6 +61,9 @@ TABLE = {
         REFUSAL, "only detached jobs can wait", causes.waits_for_other_machine
     ),
     "--time above the cap": Excuse(REFUSAL, "--time", causes.exceeds_time_cap),
+    "no room for the record": Excuse(
+        REFUSAL, "has to store the job, but cannot: disk full", causes.any_job_has_flooded
+    ),
     "ignored place": Excuse(WARNING, rf", left out {PLACES}$", causes.ignored_places),
     "--fresh": Excuse(WARNING, rf"starts without the files in {PLACES};", causes.fresh_places),
     "data may hide results": Excuse(
@@ -153,7 +156,7 @@ TABLE = {
     "rejected at once": Excuse(COMMAND, "^submit: .* was rejected", causes.has_not_succeeded),
     "job has ended": Excuse(
         COMMAND,
-        r"^(hold|release|cancel|requeue|update|sync): .*(has succeeded|has failed|was cancelled|was rejected|has (already )?ended)",
+        r"^(hold|release|cancel|requeue|update|sync): .*(has succeeded|has failed|was cancelled|was rejected|has (already )?ended|does not run$)",
         causes.may_have_ended,
     ),
     "job has started": Excuse(
@@ -186,6 +189,11 @@ TABLE = {
         COMMAND,
         r"^(run|wait|attach|pull): .* (?P<unit>\S+) is a file or a link here",
         causes.folder_has_stayed_elsewhere,
+    ),
+    "--fresh beside a database": Excuse(
+        COMMAND,
+        r"^(run|wait|attach|pull): .* (?P<places>\S+)\.job-\w+ is a second copy of a database",
+        causes.another_copy_began_fresh,
     ),
     "no such file": Excuse(COMMAND, rf"^cp: .* has no file {PLACES}$", causes.place_is_missing),
     "whole array": Excuse(COMMAND, "^(attach|cp|ls): .* is an array", causes.has_elements),
