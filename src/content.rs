@@ -6,9 +6,11 @@
 //! asks ([`Fetch`]), the end that has them answers ([`Serve`]). `gpuvine run` answers its daemon
 //! from the user's folder, and a home answers executors from its [`Store`], in the same way.
 
+mod appendix;
 mod begun;
 mod carried;
 mod checked;
+pub(crate) mod checkpoint;
 mod checksums;
 mod chunks;
 mod clones;
@@ -19,11 +21,14 @@ pub(crate) mod edits;
 mod fetch;
 mod hashing;
 mod incoming;
+pub(crate) mod index;
 mod inherit;
 mod link;
+mod listing;
 mod pack;
 mod parallel;
 mod private_folders;
+pub(crate) mod ranks;
 mod recent;
 mod selection;
 mod sender;
@@ -42,14 +47,16 @@ use std::io;
 
 use bytesize::ByteSize;
 
+pub(crate) use self::appendix::{Appendix, RankReport};
 pub(crate) use self::carried::Latest;
 pub(crate) use self::checksums::Checksums;
 pub(crate) use self::collect::{CollectError, LEFT_OUT_MAX, Source};
 pub(crate) use self::copy::{CopyError, CopyOwner, with_results};
-pub(crate) use self::destination::{Destination, Guard, Kept, Receipt};
+pub(crate) use self::destination::{Destination, Difference, Guard, Kept, Receipt};
 pub(crate) use self::fetch::{Fetch, FetchError, ask, found, in_time, while_wanted};
 pub(crate) use self::hashing::hash_start;
 pub(crate) use self::inherit::{Clash, Inherited, Merge};
+pub(crate) use self::listing::Listing;
 pub(crate) use self::pack::{INDEX_MAX, ITEMS_MAX, Index, Item, PACK, Packed, packed_bytes};
 pub(crate) use self::parallel::{map_each, map_parallel};
 pub(crate) use self::private_folders::PrivateFolders;

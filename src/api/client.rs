@@ -101,6 +101,7 @@ pub struct Client {
     task_key: Option<changes::TaskKey>,
     /// Whether a tail has only the latest state of each progress bar.
     skip_redraws: bool,
+    all_attempts: bool,
 }
 
 impl Client {
@@ -114,6 +115,7 @@ impl Client {
             tell: |_| (),
             task_key: None,
             skip_redraws: false,
+            all_attempts: false,
         }
     }
 
@@ -370,6 +372,9 @@ impl Client {
         let mut path = self.jobs_path(&format!("/{}/attach?{}", escape(job), query(next)));
         if let Some(lines) = tail {
             path.push_str(&self.tail_query(lines));
+        }
+        if self.all_attempts {
+            path.push_str("&all_attempts=true");
         }
         if let Some(from) = input {
             path.push_str(&format!("&stdin={from}"));

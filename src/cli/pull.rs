@@ -11,20 +11,21 @@ use super::disk;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
 use crate::api::Code;
-use crate::api::JobView;
 use crate::api::client::Client;
 use crate::api::disk::{Delivered, DiskItem, DiskKind, DiskQuery, DiskTask, Disks};
+use crate::api::{JobStatus, JobView};
 use crate::client::job::JobOptions;
 use crate::client::pipeline::arrival::shared_paths;
 use crate::client::pipeline::registry::Registry;
 use crate::client::progress::Notice;
 use crate::client::project::Project;
-use crate::client::results::is_complete;
+use crate::client::results::{differing_ranks, index_of, is_complete};
 use crate::client::task_files::{TaskFiles, not_copied, received};
 use crate::content::{Destination, Guard, Receipt, Selection};
 use crate::model::array::Array;
+use crate::model::compat::features::Release;
 use crate::model::compat::folder_id::FolderId;
-use crate::model::id::JobId;
+use crate::model::id::{Attempt, JobId};
 use crate::model::order::Order as _;
 use crate::model::pipeline::SharedPath;
 use crate::model::results::Wanted;
@@ -60,8 +61,10 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         to,
         wants_all: args.all,
         has_ended: known.as_ref().is_none_or(|job| job.state.is_ended()),
+        has_succeeded: known.as_ref().is_some_and(|job| job.state == JobStatus::Succeeded),
         has_shared: false,
         has_more: false,
+        is_indexed: false,
         service: known
             .as_ref()
             .filter(|job| job.details.service.is_some())
@@ -113,24 +116,33 @@ async fn own_files(text: &str, pull: &mut Pull<'_>) -> Result<bool, Failure> {
             tasks.extend(item.tasks.iter().map(|task| (&node.id, &item.id, task)));
         }
     }
-    // The latest attempt comes first. Of a job over several nodes, only one task has the results.
-    tasks.order_by_key(|(.., task)| std::cmp::Reverse((task.wanted.is_some(), &task.ended)));
+    // The latest attempt comes first, and in that attempt the first node.
+    tasks.order_by_key(|(_, job, task)| {
+        let is_first = task.task.starts_with(*job);
+        std::cmp::Reverse((task.wanted.is_some(), attempt_of(task), is_first, &task.ended))
+    });
     let Some((node, job, first)) = tasks.first().copied() else {
         let error = Code::NoFiles.error(format!("no node has files that job {text} has left"));
         return Err(Failure::from(error)
             .hint("`gpuvine ls` lists those of a running job, or says why they are gone"));
     };
     if !first.is_batch && first.wanted.is_some() && !pull.wants_all {
-        tasks.truncate(1);
+        tasks.retain(|(.., task)| attempt_of(task) == attempt_of(first));
     }
+    pull.is_indexed = !first.is_batch && tasks.len() == 1;
     pull.job.clone_from(job);
-    // A silent node may have other elements, or a later attempt.
+    let joined = Box::pin(pull.all_nodes(first)).await;
+    if joined.is_some() {
+        tasks.clear();
+    }
+    // A silent node may have other elements, other shards, or a later attempt.
+    let is_alone = |(_, job): (_, JobView)| job.gang.is_none() && job.node.as_ref() == Some(node);
     let mut is_all = disks.silent.is_empty()
-        || !first.is_batch
-            && client.find(job).await.is_ok_and(|(_, it)| it.node.as_ref() == Some(node));
+        || tasks.is_empty()
+        || !first.is_batch && client.find(job).await.is_ok_and(is_alone);
+    is_all &= joined.is_none_or(|got| got.is_all);
     for (node, _, task) in tasks {
-        let what = || format!("getting the files of job {job}");
-        let got = Notice::new(printer, false).during(what, Box::pin(pull.task(node, task))).await;
+        let got = Box::pin(pull.task(node, task)).await;
         is_all &= got.inspect_err(|failure| printer.error(failure)).unwrap_or(false);
     }
     if first.is_batch
@@ -181,10 +193,13 @@ struct Pull<'a> {
     wants_all: bool,
     /// False if the job is known to be unfinished.
     has_ended: bool,
+    has_succeeded: bool,
     /// Whether the job has shared paths. Its tasks then need not have any result.
     has_shared: bool,
     /// Whether the job has written files that were not asked for.
     has_more: bool,
+    /// Whether the files come from the job's last attempt alone, and so belong into the index.
+    is_indexed: bool,
     /// The name of the job, if it is a service.
     service: Option<String>,
     client: &'a Client,
@@ -247,14 +262,54 @@ impl Pull<'_> {
         Ok(Some(is_all))
     }
 
+    /// Gets the results of a job on several nodes as those of one folder. `None` if the job is of
+    /// another kind, or if each node has to be asked by itself.
+    async fn all_nodes(&mut self, task: &DiskTask) -> Option<Got> {
+        if task.is_batch || self.wants_all || !self.has_ended {
+            return None;
+        }
+        let wanted = task.wanted.as_ref()?;
+        let (home, job) = self.client.find(&self.job).await.ok()?;
+        job.gang.as_ref()?;
+        if self.client.is_node_away(&job).await
+            || !self.client.has_only(Release::V0_4).await.ok()?
+        {
+            return None;
+        }
+
+        let to = self.create_folder(task).ok()?;
+        self.is_indexed = true;
+        let got = self.folder(&TaskFiles::new(&home, &job.id), task, wanted, &to).await;
+        self.is_indexed = false;
+        let got = got.unwrap_or_else(|failure| {
+            self.printer.error(&failure);
+            Got { has_some: false, is_all: false }
+        });
+
+        if !got.is_all {
+            let all = ShellCommand::new("gpuvine pull --all").arg(&job.id);
+            self.printer.message(&format!("to get what each node has: {all} --to DIR"));
+        } else if got.has_some {
+            self.client.confirm_job(&job, false).await;
+        } else {
+            return None;
+        }
+        Some(got)
+    }
+
+    /// The folder for the files of a task.
+    fn create_folder(&self, task: &DiskTask) -> Result<PathBuf, Failure> {
+        let project = is_in(&task.project).then(|| Path::new(&task.project));
+        let to = self.to.or(project).unwrap_or_else(|| ".".as_ref());
+        std::fs::create_dir_all(to)
+            .map_err(|error| Failure::usage(format!("cannot write {}: {error}", to.display())))?;
+        Ok(to.to_owned())
+    }
+
     /// Gets the files of a task, and returns whether that was all.
     async fn task(&mut self, node: &str, task: &DiskTask) -> Result<bool, Failure> {
         let files = |element| TaskFiles::kept(self.client, node, &task.task, element);
-        let project =
-            Some(Path::new(&task.project)).filter(|_| self.to.is_none() && is_in(&task.project));
-        let to = self.to.or(project).unwrap_or_else(|| ".".as_ref());
-        let cannot = |error| Failure::usage(format!("cannot write {}: {error}", to.display()));
-        std::fs::create_dir_all(to).map_err(cannot)?;
+        let to = &self.create_folder(task)?;
         let is_final = self.is_final(node, task).await;
         let everything = Wanted {
             folder: task.way_up.clone().into_bytes().into(),
@@ -310,7 +365,15 @@ impl Pull<'_> {
         let selection = Selection::new(&wanted.patterns).map_err(std::io::Error::other)?;
         // The id comes from another node, and becomes part of a name.
         let job: String = self.job.chars().filter(char::is_ascii_alphanumeric).collect();
-        let guard = Guard { suffix: format!("job-{job}"), ..Guard::default() };
+        let index = index_of(&to.canonicalize()?);
+        let service = shared_path_of(task).and(self.service.as_ref());
+        let guard = Guard {
+            suffix: format!("job-{job}"),
+            index: self.is_indexed.then(|| (index.clone(), self.job.clone())),
+            is_backup: service.is_some(),
+            has_failed: self.is_indexed && !self.has_succeeded,
+            ..Guard::default()
+        };
         let destination = Destination::new(File::open(to)?.into(), selection).guard(guard);
         // With the journal, a second backup replaces the files of the first.
         if let Some(id) = shared_path_of(task)
@@ -321,12 +384,26 @@ impl Pull<'_> {
             destination.take_receipt();
         }
         let wanted = Wanted { bytes_max: destination.size(), ..wanted.clone() };
-        let is_shared = shared_path_of(task).is_some();
-        let (has_some, mut left_out) = match self.service.as_ref().filter(|_| is_shared) {
-            Some(name) => Box::pin(backup::get(name, files, wanted.clone(), &destination)).await?,
-            None => files.get(&wanted, &destination).await?,
-        };
+        let get = Box::pin(async {
+            match service {
+                Some(name) => backup::get(name, files, wanted.clone(), &destination).await,
+                None => Ok(files.get(&wanted, &destination).await?),
+            }
+        });
+        let what = format!("getting the files of job {job}");
+        let mut notice = Notice::new(self.printer, false);
+        let (has_some, mut left_out) =
+            notice.during_transfer(&what, destination.left.subscribe(), get).await?;
         destination.sync()?;
+        if self.is_indexed && self.has_ended {
+            index.set_arrived(&self.job);
+            differing_ranks(&destination).inspect(|note| self.printer.message(note));
+        }
+
+        if service.is_some() && self.to.is_some() && destination.has_kept() {
+            let why = "a file of the earlier backup was changed here; give --to a new directory";
+            left_out.push((Default::default(), why.to_owned()));
+        }
         let mut receipt = destination.take_receipt();
         left_out.append(&mut receipt.refused);
         not_copied(&left_out).for_each(|told| self.printer.message(&told));
@@ -337,6 +414,11 @@ impl Pull<'_> {
         self.sum.bytes += receipt.bytes;
         Ok(Got { has_some, is_all: is_complete(&left_out, &wanted) })
     }
+}
+
+/// `None` for a batch of an array, whose attempts are not those of the other batches.
+fn attempt_of(task: &DiskTask) -> Option<Attempt> {
+    if task.is_batch { None } else { Some(task_of(&task.task)?.attempt) }
 }
 
 /// The id of the shared path that is listed like this task.

@@ -10,6 +10,7 @@ use super::usage;
 use crate::api::client::{Client, ClientError, RESTARTS_WITHIN};
 use crate::api::disk::OutputFollower;
 use crate::api::{Code, DeliveryState, JobStatus, JobView, messages};
+use crate::client::history::left_elements;
 use crate::client::progress::Notice;
 use crate::client::results::unnamed::tell_left_files;
 use crate::clock;
@@ -41,9 +42,10 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
     let jobs = join_all(args.jobs.iter().map(|job| ended(client, job))).await;
     let jobs = jobs.into_iter().collect::<Result<Vec<JobView>, _>>()?;
-    let mut has_output = true;
-    for job in &jobs {
-        has_output &= output_written(client, job, printer).await;
+    let mut is_complete = true;
+    for (typed, job) in args.jobs.iter().zip(&jobs) {
+        is_complete &= left_elements(typed, job).inspect(|left| printer.message(left)).is_none();
+        is_complete &= output_written(client, job, printer).await;
     }
     printer.value(&jobs, |jobs| {
         let line = |job: &JobView| {
@@ -61,7 +63,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     }
     let is_good = |job: &JobView| job.state == JobStatus::Succeeded && !lacks_results(job);
     Ok(match jobs.as_slice() {
-        jobs if !has_output && jobs.iter().all(is_good) => Exit::Failed,
+        jobs if !is_complete && jobs.iter().all(is_good) => Exit::Failed,
         [job] if job.state == JobStatus::Succeeded && lacks_results(job) => Exit::Failed,
         [job] => Exit::of(job),
         jobs if jobs.iter().all(is_good) => Exit::Done,

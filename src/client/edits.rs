@@ -76,8 +76,8 @@ pub(crate) struct Syncer {
     tasks: Vec<Task>,
     /// The attempt whose nodes were checked.
     attempt: Option<u64>,
-    /// The results of that attempt, which come from its first node, and those of earlier ones.
-    results: Returned,
+    /// The results of that attempt, for each of its nodes, and those of earlier ones.
+    results: Vec<Returned>,
     earlier_results: Returned,
     memory: Option<Memory>,
     watcher: Option<Watcher>,
@@ -93,7 +93,7 @@ impl Syncer {
             source,
             tasks: Vec::new(),
             attempt: None,
-            results: Returned::default(),
+            results: Vec::new(),
             earlier_results: Returned::default(),
             memory: None,
             scan_time: Duration::ZERO,
@@ -129,7 +129,9 @@ impl Syncer {
         if self.attempt != Some(job.attempt) {
             check_nodes(client, job).await?;
             self.attempt = Some(job.attempt);
-            self.earlier_results.add(&std::mem::take(&mut self.results).encode());
+            for results in self.results.drain(..) {
+                self.earlier_results.add(&results.encode());
+            }
         }
         let files: Vec<_> = ids.iter().map(|id| TaskFiles::new(home, id)).collect();
         self.tasks.resize_with(files.len(), Task::default);
@@ -166,14 +168,15 @@ impl Syncer {
     ) -> Result<(), Error> {
         let has_results = self.tasks.first().is_some_and(|task| !task.state.results.is_empty());
         let has_entries = changes.iter().any(|it| !it.entries.is_empty());
-        if let Some(first) = files.first().filter(|_| has_results && has_entries) {
+        if has_results && has_entries {
             // Only a list from after the scan has each result that the scan has found.
-            self.results = results_of(first).await?;
+            self.results = futures::future::try_join_all(files.iter().map(results_of)).await?;
         }
         for (rank, changes) in changes.iter_mut().enumerate() {
-            let is_offered = |entry: &Entry| match self.results.has(entry) {
-                true => rank == 0,
-                false => !self.earlier_results.has(entry),
+            let is_offered = |entry: &Entry| {
+                let mut all = self.results.iter().chain([&self.earlier_results]);
+                self.results.get(rank).is_some_and(|own| own.has(entry))
+                    || !all.any(|results| results.has(entry))
             };
             changes.entries.retain(|entry| entry.kind == Kind::Folder || is_offered(entry));
         }

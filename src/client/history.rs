@@ -27,6 +27,8 @@ use crate::content::hash;
 use crate::model::array::Indexes;
 use crate::model::cbor;
 use crate::model::id::JobId;
+use crate::model::shell_command::ShellCommand;
+use crate::model::text::printable;
 use crate::model::time::{Duration, WallTime};
 
 /// How many submissions stay, and for how long.
@@ -158,6 +160,19 @@ impl Submission {
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
         file.write_all(&cbor::encode(self))
     }
+}
+
+/// Says which elements of an array have not succeeded, if its user has `typed` the array's name,
+/// and that name means a rerun of other elements.
+pub(crate) fn left_elements(typed: &str, job: &JobView) -> Option<String> {
+    if typed != job.name || job.array.is_none() {
+        return None;
+    }
+    let left = Submission::read(&job.id)?.part?.left;
+    let first = left.first()?;
+    let more = if left.len() > 1 { format!(" and {} more", left.len() - 1) } else { String::new() };
+    let rerun = ShellCommand::new("gpuvine rerun").arg(typed);
+    Some(format!("{} still lacks element {first}{more}; to repeat that: {rerun}", printable(typed)))
 }
 
 /// Whether standard input is a pipe or a file.

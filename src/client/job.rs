@@ -206,8 +206,8 @@ pub(crate) struct JobOptions {
     #[arg(long)]
     pub(crate) fresh: bool,
     /// Ask before uploading more than this of the project, or downloading more data for its
-    /// gpuvine.toml [default: 200MB]. Earlier results above this size are not uploaded [default:
-    /// 5GB]
+    /// gpuvine.toml [default: 200MB]. Above this size, only the newest of the earlier results are
+    /// uploaded [default: 5GB]
     #[arg(long, value_name = "SIZE")]
     pub(crate) upload_max: Option<ByteSize>,
     // The value of `upload-max` in the options of the project.

@@ -6,12 +6,11 @@ mod kept;
 mod paths;
 pub(crate) mod registry;
 mod stages;
+mod stale;
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::path::Path;
 
-use crate::clock;
 use self::arrival::Homecoming;
 pub(super) use self::paths::named;
 use self::registry::{Record, Registry};
@@ -22,7 +21,10 @@ use super::project::Project;
 use super::project::upload::Upload;
 use super::start_files::{Others, Wish};
 use crate::api::client::Client;
-use crate::api::{ExpectedEnd, JobView, NodeView, Results, Submit, SubmitAfter, messages};
+use crate::api::{
+    Code, ExpectedEnd, JobView, NodeStatus, NodeView, Results, Submit, SubmitAfter, messages,
+};
+use crate::clock;
 use crate::model::files::Manifest;
 use crate::model::id::JobId;
 use crate::model::order::Order as _;
@@ -128,6 +130,11 @@ impl Planner<'_> {
             found.extend(paths::in_use(results, &self.joinable()?));
         }
         let wishes = start.shared_with(found)?;
+        // A job that calls a service gets its data through that service.
+        if submit.details.calls.is_empty() {
+            self.tell_stale_copies(&wishes, sent);
+        }
+        self.tell_deleted_results();
         if wishes.is_empty() && self.others.after.is_empty() {
             return Ok(Vec::new());
         }
@@ -181,39 +188,10 @@ impl Planner<'_> {
                 registry: self.others.registry.folder.to_string_lossy().into_owned(),
                 shared,
                 stages,
-                nodes: Vec::new(),
+                ..Pipeline::default()
             }));
         }
         Ok(self.others.held)
-    }
-
-    /// Warns of data whose latest files may be on a node: in a shared path, or among the files
-    /// of an earlier job without `--out`.
-    fn tell_stale_data(&self) -> Result<(), Error> {
-        let (registry, places) = (&self.others.registry, self.upload.start.places());
-        if places.is_empty() {
-            return Ok(());
-        }
-        if let Some(job) = self.others.stages.unnamed(&self.others.after).next() {
-            let data = printable(&messages::list(places.iter().map(|it| it.display().to_string())));
-            self.upload.progress.message(&format!(
-                "if job {job} writes into {data}, this job will not see that; in that case, omit \
-                 --data"
-            ));
-        }
-        for Record { shared, .. } in registry.all()? {
-            let is_meant =
-                |at: &&Path| overlap(at.as_os_str().as_encoded_bytes(), shared.path.as_bytes());
-            if registry.is_away(shared.id) && places.iter().any(is_meant) {
-                self.upload.progress.message(&format!(
-                    "--data sends {} as it is here, but your jobs share it on {}; for their latest \
-                     files, use --out-shared",
-                    paths::shown(&shared),
-                    printable(&shared.node_name)
-                ));
-            }
-        }
-        Ok(())
     }
 
     /// The shared paths that new jobs use.
@@ -284,6 +262,12 @@ impl Planner<'_> {
         let mut named = nodes.iter().filter(is_named);
         let named = named.next().filter(|_| named.next().is_none());
         let find = |id: String| nodes.iter().find(|node| node.id == id);
+        for Record { shared, .. } in joined.iter().flatten() {
+            if find(shared.node.to_string()).is_some_and(|node| node.state == NodeStatus::Expelled)
+            {
+                return Err(expelled(shared));
+            }
+        }
         let may_fit = |it: &&NodeView| {
             fitting.contains(&it.id) || !it.state.is_alive() && submit.node.is_none()
         };
@@ -414,6 +398,15 @@ fn tell_removed(
         progress.message(&format!("the job starts without the results of job {jobs}: {why}"));
     }
     Ok(())
+}
+
+fn expelled(shared: &SharedPath) -> Error {
+    let node = printable(&shared.node_name);
+    let message = format!("your jobs share {} on {node}, which was expelled", paths::shown(shared));
+    Error::from(Code::Rejected.error(message)).hint(
+        "to start from your copy, end those jobs with `gpuvine services stop` or `gpuvine cancel` \
+         first",
+    )
 }
 
 /// Why no job of a project can get anything from others.

@@ -4,14 +4,19 @@ use std::future::Future;
 use std::io;
 
 use bytesize::ByteSize;
+use tokio::sync::watch;
 
 use crate::api::Code;
 use crate::api::client::ClientError;
 use crate::clock;
+use crate::content::rate_and_rest;
 use crate::model::time::{Duration, Instant};
 
 /// How long a command waits before it says so.
 const SILENT_FOR: Duration = Duration::from_secs(1);
+
+/// The longest time between two lines about a transfer.
+const TOLD_EVERY: Duration = Duration::from_secs(30);
 
 /// Time between two attempts while something is starting.
 pub(crate) const TRY_AGAIN: Duration = Duration::from_millis(100);
@@ -72,6 +77,31 @@ impl<'a> Notice<'a> {
         progress.message(&what());
         self.progress = None;
         work.await
+    }
+
+    /// Like [`Self::during`], and says from time to time how many bytes are `left`.
+    pub(crate) async fn during_transfer<T>(
+        &mut self,
+        what: &str,
+        left: watch::Receiver<u64>,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let Some(progress) = self.progress else { return work.await };
+        let mut work = std::pin::pin!(self.during(|| what.to_owned(), work));
+        let mut pause = 2 * SILENT_FOR;
+        let mut before = 0_u64;
+        loop {
+            if let Ok(done) = tokio::time::timeout(pause, &mut work).await {
+                return done;
+            }
+            let left = *left.borrow();
+            if left > 0 {
+                let rest = rate_and_rest(before.saturating_sub(left), left, pause);
+                progress.message(&format!("{what}: {} to go{rest}", size(left)));
+            }
+            before = left;
+            pause = TOLD_EVERY.min(pause * 2);
+        }
     }
 }
 

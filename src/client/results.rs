@@ -1,6 +1,7 @@
 //! `--out`: the files that a job has created or changed come back.
 
 pub(crate) mod elements;
+pub(super) mod lending;
 pub(crate) mod unnamed;
 mod wanted;
 
@@ -8,22 +9,25 @@ use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
 
 pub(super) use self::wanted::{DATABASES, note_earlier, pattern, tell_unseen, wanted};
 use super::project::is_summary;
 use crate::api::client::Client;
-use crate::api::{Code, JobStatus, JobView, Results};
+use crate::api::{Code, JobStatus, JobView, Results, messages};
 use crate::client::Error;
 use crate::client::progress::Notice;
 use crate::client::task_files::{LeftOut, TaskFiles, not_copied, received};
+use crate::content::index::ResultIndex;
+use crate::content::ranks::{RANK_SUFFIX, is_of_other_rank};
 use crate::content::sqlite::is_database;
-use crate::content::{Destination, Guard, Kept, Receipt, Selection};
+use crate::content::{Destination, Guard, Kept, Receipt, Selection, hash};
 use crate::fs::lane::Lane;
 use crate::model::compat::reasons::Omission;
 use crate::model::compat::sentences::Sentence;
 use crate::model::id::split_element;
 use crate::model::results::Wanted;
-use crate::model::text::printable;
+use crate::model::text::{printable, printable_bytes};
 use crate::runtime::Replaced;
 
 /// The results of one job on their way to its user.
@@ -34,17 +38,22 @@ pub(crate) struct Arriving {
     pub(super) checkpointed: Replaced,
     /// Whether the job is an element of an array of which none has failed.
     is_array_intact: bool,
+    index: Option<ResultIndex>,
 }
 
 /// How far the jobs are from which results come.
 #[derive(Default)]
 pub(super) struct Phase {
+    /// The id of the job, or of the shared path.
+    pub(super) id: String,
     pub(super) suffix: String,
     pub(super) attempt: u64,
     pub(super) is_early: bool,
     pub(super) has_succeeded: bool,
     /// Whether a missing file may have been deleted on purpose.
     pub(super) deletes: bool,
+    /// Whether another job has failed in the same folder, and may have deleted files there.
+    pub(super) follows_failure: bool,
 }
 
 /// What is told about results that have arrived.
@@ -81,7 +90,7 @@ impl Received {
 
 impl Arriving {
     /// Fails if the folder for the results is gone.
-    pub(crate) fn new(results: Results) -> Result<Self, Error> {
+    pub(crate) fn new(results: Results, index: Option<ResultIndex>) -> Result<Self, Error> {
         let selection = Selection::new(&results.wanted.patterns)
             .map_err(|error| Error::usage(format!("--out: {error}")))?;
         let root = File::open(&results.root).map_err(|error| {
@@ -94,7 +103,13 @@ impl Arriving {
             })
         })?;
         let destination = Destination::new(root.into(), selection);
-        Ok(Self { destination, results, checkpointed: Replaced::new(), is_array_intact: false })
+        Ok(Self {
+            destination,
+            results,
+            checkpointed: Replaced::new(),
+            is_array_intact: false,
+            index,
+        })
     }
 
     /// Continues what earlier processes with this journal have begun.
@@ -113,20 +128,22 @@ impl Arriving {
         self.fetch_from(&files, &self.phase(job), Some((client, &job.id))).await
     }
 
-    fn phase(&self, job: &JobView) -> Phase {
+    pub(super) fn phase(&self, job: &JobView) -> Phase {
         let has_succeeded = job.state == JobStatus::Succeeded;
         // Other elements have worked in the same folder.
         let is_sound = job.batch.is_none() || has_succeeded && self.is_array_intact;
         Phase {
+            id: job.id.clone(),
             suffix: suffix(job),
             attempt: job.attempt,
             is_early: !job.state.is_ended(),
             has_succeeded,
+            follows_failure: false,
             deletes: is_sound && job.state != JobStatus::Lost,
         }
     }
 
-    fn guarded(&self, phase: &Phase) -> Destination {
+    pub(super) fn guarded(&self, phase: &Phase) -> Destination {
         self.destination.clone().guard(Guard {
             since: self.results.since,
             unsent: self.results.unsent.as_slice().into(),
@@ -135,6 +152,9 @@ impl Arriving {
             is_early: phase.is_early,
             has_failed: !phase.is_early && !phase.has_succeeded,
             checkpointed: self.checkpointed.clone(),
+            index: self.index.clone().map(|index| (index, phase.id.clone())),
+            is_backup: false,
+            is_automatic: true,
         })
     }
 
@@ -154,7 +174,8 @@ impl Arriving {
         phase: &Phase,
         job: Option<(&Client, &str)>,
     ) -> Result<(bool, LeftOut), Error> {
-        let Phase { attempt, is_early, has_succeeded, deletes, .. } = *phase;
+        let Phase { attempt, is_early, deletes, .. } = *phase;
+        let has_succeeded = phase.has_succeeded && !phase.follows_failure;
         let destination = self.guarded(phase);
         let wanted = Wanted { bytes_max: destination.size(), ..self.results.wanted.clone() };
         let missing = |(has_some, left_out): &(bool, LeftOut)| {
@@ -176,11 +197,16 @@ impl Arriving {
             }
             deleted
         };
-        let got = files.get(&wanted, &destination).await?;
+        let got = if is_early {
+            Box::pin(files.get_latest(&wanted, &destination)).await?
+        } else {
+            files.get(&wanted, &destination).await?
+        };
         let mut deleted = missing(&got);
         if is_early && !deleted.is_empty() {
             // The job may just have been renaming them, or may have started again without them.
-            deleted = &deleted & &missing(&files.get(&wanted, &destination).await?);
+            let again = Box::pin(files.get_latest(&wanted, &destination)).await?;
+            deleted = &deleted & &missing(&again);
             if let Some((client, job)) = job
                 && client.job(job).await?.attempt != attempt
             {
@@ -200,9 +226,15 @@ impl Arriving {
         client: &Client,
         notice: &mut Notice<'_>,
     ) -> Result<Received, Error> {
-        let node = job.node_name.as_deref().unwrap_or("its node");
-        let what = || format!("getting the results from {node}");
-        let got = notice.during(what, Box::pin(self.fetch(job, client))).await;
+        let node = nodes_of(job);
+        let what = format!("getting the results from {node}");
+        let got = notice
+            .during_transfer(
+                &what,
+                self.destination.left.subscribe(),
+                Box::pin(self.fetch(job, client)),
+            )
+            .await;
         let got = got.map_err(|failure| {
             if Sentence::of(&failure.error.message) == Some(Sentence::FilesRemoved) {
                 let told = format!("the results are gone: {}", failure.error.message);
@@ -212,7 +244,15 @@ impl Arriving {
             let hint = format!("to get them: gpuvine pull {}", job.id);
             Error { error: Code::NoResults.error(told), ..failure }.hint(hint)
         })?;
-        Ok(self.report(got, &self.phase(job), job.batch.as_ref().map(|_| job.id.as_str())))
+        if let Some(index) = &self.index {
+            index.set_arrived(&job.id);
+        }
+
+        let ranks = job.gang.as_ref().and_then(|_| differing_ranks(&self.destination));
+        let element = job.batch.as_ref().map(|_| job.id.as_str());
+        let mut received = self.report(got, &self.phase(job), element);
+        received.notes.extend(ranks);
+        Ok(received)
     }
 
     fn named(&self) -> String {
@@ -280,6 +320,32 @@ impl Arriving {
             Code::NoResults.error(format!("cannot write results to {root}: {error}")).into()
         })
     }
+}
+
+/// The index of the project in this folder.
+pub(crate) fn index_of(root: &Path) -> ResultIndex {
+    let name = hash(root.as_os_str().as_bytes()).to_string();
+    ResultIndex::at(super::state_home().join("gpuvine-results").join(&name[..32]))
+}
+
+/// The names of the nodes that have the results of a job.
+pub(super) fn nodes_of(job: &JobView) -> String {
+    match job.gang.as_ref().filter(|gang| !gang.tasks.is_empty()) {
+        Some(gang) => printable(&messages::list(gang.tasks.iter().map(|task| &task.node_name))),
+        None => printable(job.node_name.as_deref().unwrap_or("its node")),
+    }
+}
+
+/// Names the first result of which the nodes of a job have written different versions.
+pub(crate) fn differing_ranks(destination: &Destination) -> Option<String> {
+    let latest = destination.latest();
+    let mut renamed = latest.entries.iter().filter(|entry| is_of_other_rank(&entry.path));
+    let other = printable_bytes(&renamed.next()?.path);
+    let (path, rank) = other.rsplit_once(RANK_SUFFIX)?;
+    let more = if renamed.next().is_some() { ", and more files are named like that" } else { "" };
+    Some(format!(
+        "the nodes have written different versions of {path}; that of node {rank} is {other}{more}"
+    ))
 }
 
 /// Says how much has arrived of the results with these names.

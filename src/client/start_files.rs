@@ -30,6 +30,8 @@ pub(super) struct StartFiles {
     earlier: Option<Earlier>,
     /// The files in the `--out` paths of the jobs that it waits for.
     inherited: Option<Inherited>,
+    /// The jobs that it waits for, and whose results it gets from their nodes.
+    awaited: BTreeSet<String>,
     present: Option<PresentVersion>,
 }
 
@@ -138,7 +140,11 @@ impl StartFiles {
         let patterns: BTreeSet<&String> = stages.iter().flat_map(|it| &it.results).collect();
         let since = stages.iter().filter_map(|it| it.submitted).min();
         let inherited = since.and_then(|since| Inherited::new(patterns, folder, since, max));
-        let this = Self { named, earlier, inherited, present };
+        let away = stages.iter().filter(|stage| !stage.is_here && !stage.results.is_empty());
+        let awaited = away.map(|stage| stage.job.clone()).collect();
+        let earlier =
+            earlier.map(|earlier| earlier.for_command(&options.command, named.project.as_ref()));
+        let this = Self { named, earlier, inherited, awaited, present };
         this.check_continues(|present| {
             records.contains(&present.id) && this.shared().iter().any(|it| it.path == present.path)
         })?;
@@ -191,6 +197,10 @@ impl StartFiles {
 
     pub(super) const fn inherited(&self) -> Option<&Inherited> {
         self.inherited.as_ref()
+    }
+
+    pub(super) fn inherits_from_node(&self, job: &str) -> bool {
+        self.awaited.contains(job)
     }
 
     /// The paths of `--out-shared`.

@@ -2,6 +2,7 @@
 
 mod interactive;
 mod recording;
+mod resume;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
@@ -9,20 +10,22 @@ use std::path::{Path, PathBuf};
 
 use futures::future::OptionFuture;
 
-use super::history::{Submission, advice};
+pub(crate) use self::resume::Expected;
+use self::resume::Resumed;
+use super::history::{Submission, advice, left_elements};
 use super::job::{Job, JobOptions};
 use super::links::Links;
 use super::pipeline::{self, OtherJobs, Planner};
 use super::progress::{Notice, Progress, when_ready};
 use super::project::direct::Startup;
-use super::project::upload::Upload;
+use super::project::upload::{Sent, Upload};
 use super::project::{self, Project, data, hub, image, packages, revision};
 use super::service_data::{left_data, present_version};
 use super::start_files::{Named, Others, StartFiles};
 use super::{Error, results};
 use crate::api::client::Client;
 use crate::api::{Code, Explained, JobStatus, JobView, Results, Submit};
-use crate::api::{NodeView, SubmitFiles, messages};
+use crate::api::{ExpectedEnd, NodeView, SubmitFiles, messages};
 use crate::clock;
 use crate::content::hash;
 use crate::model::compat::task::{ResultFiles, TaskOptions};
@@ -74,6 +77,9 @@ pub(crate) struct Ready {
     pub(crate) submission: Option<Box<Submission>>,
     /// Set if this process sends files of which the daemon has no copy yet.
     pub(crate) startup: Option<Startup>,
+    /// To be saved when the job has an id, if it has results.
+    pub(crate) expected: Option<Expected>,
+    pub(crate) sent: Box<Sent>,
 }
 
 impl Sender<'_> {
@@ -237,12 +243,6 @@ impl Sender<'_> {
                 "without {lacks}, the job starts from scratch each time it is preempted"
             ));
         }
-        if job.is_for_slurm && options.has_several_nodes() && !options.out.is_empty() {
-            self.progress.message(
-                "each of the --nodes has its own copy of the project, and only the first node's \
-                 files are downloaded",
-            );
-        }
     }
 
     /// An earlier daemon would drop what it does not know, as the submitter or as the home.
@@ -315,7 +315,9 @@ impl Sender<'_> {
         let Draft { mut submit, start, others, command, is_fresh, mut submission, .. } = draft;
         let (project, data, mut results) =
             (start.project(), start.data(), start.results().cloned());
+        let resumed = Box::pin(Resumed::find(&start, *self)).await?;
         let upload = Upload {
+            lending: &resumed.lending,
             client: self.client,
             progress: self.progress,
             quiet: self.quiet,
@@ -370,6 +372,7 @@ impl Sender<'_> {
             let planner = Planner { upload, project, others, is_fresh };
             held = Box::pin(planner.finish(&mut submit, results.as_ref(), &sent.manifest)).await?;
         }
+        let expected = resumed.finish(&mut submit, results.as_ref(), &sent)?;
         let results = results.and_then(|results| add_results(&mut submit, results));
         let repository =
             project.map(|it| it.root.clone()).filter(|root| root.join(".git").exists());
@@ -380,7 +383,16 @@ impl Sender<'_> {
         if !self.quiet {
             self.progress.save_notes();
         }
-        Ok(Ready { submit, results, repository, held, submission, startup })
+        Ok(Ready {
+            submit,
+            results,
+            repository,
+            held,
+            submission,
+            startup,
+            expected,
+            sent: sent.into(),
+        })
     }
 
     /// Submits a detached job. It is an error if its home rejects it at once.
@@ -409,7 +421,10 @@ impl Sender<'_> {
         Ok(job)
     }
 
-    async fn accepted(&self, Ready { submit, submission, .. }: &Ready) -> Result<JobView, Error> {
+    async fn accepted(
+        &self,
+        Ready { submit, submission, expected, .. }: &Ready,
+    ) -> Result<JobView, Error> {
         let send = async |client: &Client| client.submit(submit).await;
         let accepted = when_ready(self.notice(), async || self.client.until_answered(send).await);
         let what = match submit.data.is_empty() {
@@ -422,6 +437,9 @@ impl Sender<'_> {
         let job = notice.during(|| what.into(), Box::pin(accepted)).await?;
         if let Some(submission) = submission.clone() {
             submission.save(&job, self.progress);
+        }
+        if let Some(expected) = expected {
+            expected.save(&job);
         }
         Ok(job)
     }
@@ -454,6 +472,11 @@ async fn find_awaited(submit: &mut Submit, client: &Client) -> Result<Vec<(JobVi
         if home.is_of_other_home() && !submit.detached {
             let told = format!("--after {}: that job was submitted on another machine", after.job);
             return Err(Error::usage(told).hint("only detached jobs can wait for it: add -d"));
+        }
+        if after.end == ExpectedEnd::Success
+            && let Some(left) = left_elements(&after.job, &job)
+        {
+            return Err(Code::Rejected.error(format!("--after: {left}")).into());
         }
         after.job.clone_from(&job.id);
         jobs.push((job, home.is_of_other_home()));

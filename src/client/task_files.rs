@@ -10,7 +10,7 @@ use crate::api::client::{Client, ClientError, RESTARTS_WITHIN};
 use crate::api::{Code, JobView};
 use crate::clock;
 use crate::content::{
-    self, Destination, FetchError, LEFT_OUT_MAX, Receipt, Request, Serve, ask, in_time,
+    self, Destination, FetchError, LEFT_OUT_MAX, Listing, Receipt, Request, Serve, ask, in_time,
 };
 use crate::fs::lane::Lane;
 use crate::model::compat::sentences::Sentence;
@@ -31,8 +31,14 @@ const TRY_AGAIN: Duration = Duration::from_millis(250);
 /// A connection that has lasted so long has brought something.
 const LONG: Duration = Duration::from_secs(10);
 
+/// How often small files are fetched during the download of a large one.
+const SMALL_FILES_EVERY: Duration = Duration::from_secs(15);
+
 /// Files that cannot be sent, and why.
 pub(crate) type LeftOut = Vec<(ByteBuf, String)>;
+
+/// Why a node that answers does not give its files.
+pub(super) struct Refused(pub(super) String);
 
 /// The files in the folder of one job.
 #[derive(Debug)]
@@ -135,6 +141,58 @@ impl<'a> TaskFiles<'a> {
             Ok((manifest.is_some(), left_out))
         };
         self.repeat(get).await
+    }
+
+    /// Like [`Self::get`], for a running job. Its metrics keep arriving while a checkpoint takes
+    /// long, and a checkpoint that the job has replaced meanwhile is given up.
+    pub(super) async fn get_latest(
+        &self,
+        wanted: &Wanted,
+        to: &Destination,
+    ) -> Result<(bool, LeftOut), Error> {
+        let replaced = || self.get_small_until_replaced(wanted, to);
+        // A dropped transfer leaves its large files for the next transfer to continue.
+        tokio::select! {
+            got = self.get(wanted, to) => return got,
+            () = replaced() => {}
+        }
+
+        // If each checkpoint were given up, none would arrive over a slow connection.
+        let mut second = Box::pin(self.get(wanted, to));
+        loop {
+            tokio::select! {
+                got = &mut second => return got,
+                () = replaced() => {}
+            }
+        }
+    }
+
+    async fn get_small_until_replaced(&self, wanted: &Wanted, to: &Destination) {
+        let get = async |ends: &mut Ends| {
+            ends.1.message(&ToFolder::Get(wanted.clone())).await?;
+            to.fetch_small(ends, &self.disk).await
+        };
+        loop {
+            tokio::time::sleep(SMALL_FILES_EVERY).await;
+            if to.awaits_large_files()
+                && self.repeat(get).await.is_ok()
+                && to.are_large_files_replaced()
+            {
+                return;
+            }
+        }
+    }
+
+    /// Lists what [`Self::get`] would get.
+    pub(super) async fn listing(&self, wanted: &Wanted) -> Result<Result<Listing, Refused>, Error> {
+        let list = async |ends: &mut Ends| {
+            ends.1.message(&ToFolder::Get(wanted.clone())).await?;
+            match Listing::receive(ends, &self.disk).await {
+                Err(FetchError::Refused(why)) => Ok(Err(Refused(why))),
+                listed => listed.map(Ok),
+            }
+        };
+        self.repeat(list).await
     }
 
     /// Gives files to the job.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use serde_bytes::ByteBuf;
 
+use super::checkpoint::{folder_of, is_shard};
 use super::collect::may_be_needed;
 use super::store::Store;
 use super::whole::Interrupted;
@@ -34,8 +35,16 @@ impl Latest<'_> {
             new < old && self.manifest.growing.binary_search(&entry.path).is_ok()
                 || interrupted.has_cut(entry, old)
         };
+        // Beside a cut shard, the other files would be those of another step.
+        let worse =
+            self.manifest.entries.iter().filter(|entry| is_shard(&entry.path) && is_worse(entry));
+        let cut: BTreeSet<_> = worse.filter_map(|entry| folder_of(&entry.path)).collect();
         let (worse, new): (Vec<&Entry>, Vec<&Entry>) =
-            self.manifest.entries.iter().partition(|entry| is_worse(entry));
+            self.manifest.entries.iter().partition(|entry| {
+                let is_old = before.find(&entry.path).or_else(|| given.find(&entry.path)).is_some();
+                let is_cut = folder_of(&entry.path).is_some_and(|folder| cut.contains(folder));
+                is_worse(entry) || is_old && is_cut && entry.kind != Kind::Folder
+            });
         let stays = before.entries.iter().filter(|entry| may_be_needed(&entry.path, self.left_out));
         let older = worse.iter().filter_map(|entry| before.find(&entry.path));
         // The last one with a path counts.
@@ -66,6 +75,14 @@ impl Store {
     pub(crate) async fn read(&self, hash: FileHash) -> io::Result<Option<Arc<Manifest>>> {
         let Some(bytes) = self.manifest(hash).await? else { return Ok(None) };
         self.decode(hash, bytes).await.map(Some)
+    }
+
+    /// The files with which the task of these stored results has started, if its node has said so.
+    pub(crate) async fn given_of(&self, results: FileHash) -> io::Result<Option<Arc<Manifest>>> {
+        let Some(bytes) = self.manifest(results).await? else { return Ok(None) };
+        self.disk
+            .run(move || Ok(super::Appendix::read(&bytes).rank.map(|rank| rank.given.into())))
+            .await
     }
 
     /// Adds a manifest that names only contents of stored ones. Returns when it is on the disk.

@@ -7,7 +7,7 @@
 mod backup;
 mod read;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -16,6 +16,8 @@ use rustix::fs::{AtFlags, Dir, FileType, Stat, fstat, readlinkat, statat};
 use rustix::io::Errno;
 use serde_bytes::ByteBuf;
 
+use super::Appendix;
+use super::checkpoint::letters;
 use super::private_folders::PrivateFolders;
 use super::selection::{Selection, bad_name};
 use super::whole::{Writers, is_new_checkpoint};
@@ -26,7 +28,7 @@ use crate::model::files::{
     ENTRIES_MAX, Entry, FileHash, Kind, MANIFEST_MAX, ManifestError, is_in_or_at, join, split,
 };
 use crate::model::folder::resolve;
-use crate::runtime::{Copies, DEPTH_MAX, GIT, Replaced, WorkFolder, modified};
+use crate::runtime::{Copies, DEPTH_MAX, GIT, WorkFolder, modified};
 
 /// Most files and folders that are looked at.
 const SEEN_MAX: usize = 1_000_000;
@@ -84,10 +86,7 @@ pub(crate) struct Collected {
     is_backup: bool,
     /// Files that need not be read for their hashes.
     pub(crate) known: BTreeMap<ByteBuf, FileHash>,
-    /// Sent after the manifest, where earlier versions ignore it.
-    pub(crate) replaced: Option<Replaced>,
-    /// The paths that successful commands have deleted. They are sent after `replaced`.
-    pub(crate) confirmed_deletions: BTreeSet<ByteBuf>,
+    pub(crate) appendix: Option<Appendix>,
 }
 
 /// Why files cannot be collected.
@@ -320,11 +319,6 @@ pub(super) fn may_be_needed(path: &[u8], left_out: &[(ByteBuf, String)]) -> bool
         .get(LEFT_OUT_MAX - 1)
         .is_some_and(|(_, why)| Omission::parse(why) != Omission::Link);
     has_more || left_out.iter().any(is_like)
-}
-
-/// A path without its digits. It is the same for all checkpoints of a series.
-pub(super) fn letters(path: &[u8]) -> Vec<u8> {
-    path.iter().copied().filter(|byte| !byte.is_ascii_digit()).collect()
 }
 
 /// What travels of a file or link, or why it stays.

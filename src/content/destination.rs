@@ -6,13 +6,16 @@
 
 mod aliases;
 mod append;
+mod comparison;
 mod database;
 mod folders;
 mod guard;
 mod links;
 mod own;
 mod permissions;
+mod staging;
 mod sweep;
+mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
@@ -26,25 +29,25 @@ use rustix::fs::{
     AtFlags, FileType, Mode, OFlags, openat, readlinkat, renameat, statat, unlinkat, utimensat,
 };
 use serde_bytes::ByteBuf;
+use tokio::sync::watch;
 
 use self::aliases::Aliases;
+pub(crate) use self::comparison::Difference;
+use self::guard::content_of;
 pub(crate) use self::guard::{Guard, Kept};
 use self::own::Own;
-use super::fetch::{FetchError, manifest, receive_all, tell_end, while_wanted};
+use self::staging::Staging;
+use super::Appendix;
 use super::hash_start;
-use super::incoming::{Incoming, Target};
+use super::incoming::Target;
 use super::private_folders::PrivateFolders;
 use super::selection::Selection;
 use super::whole::Interrupted;
 use crate::best_effort;
-use crate::fs::lane::Lane;
 use crate::fs::space::Space;
 use crate::fs::stamp::{Stamp, new_name, timestamps};
 use crate::model::files::{Entry, FileHash, Kind, Manifest, join, split};
 use crate::model::text::printable_bytes;
-use crate::model::transfer::ToSource;
-use crate::runtime::Replaced;
-use crate::wire::stream::Ends;
 
 /// How many of the files that were written beside others are named.
 const BESIDE_MAX: usize = 10;
@@ -65,6 +68,12 @@ pub(crate) struct Destination {
     wanted: Option<Weak<()>>,
     /// Set during a transfer from a job that has not succeeded, or not yet.
     interrupted: Option<Interrupted>,
+    /// The entries that one pass of a transfer leaves to the next pass.
+    postponed: Arc<BTreeSet<ByteBuf>>,
+    /// Set during a pass.
+    staging: Option<Arc<Mutex<Staging>>>,
+    /// The bytes of the present transfer that have not arrived.
+    pub(crate) left: watch::Sender<u64>,
     state: Arc<Mutex<State>>,
 }
 
@@ -94,10 +103,13 @@ struct State {
     followed: BTreeSet<Vec<u8>>,
     /// The folders of the transfer that are private if they are created, by their paths here.
     private_folders: PrivateFolders,
-    /// What the job was given in the place of its results. Nodes of 0.1 do not say that.
-    replaced: Option<Replaced>,
-    /// The paths that successful commands have deleted. Nodes of 0.2 do not say that.
-    confirmed_deletions: BTreeSet<ByteBuf>,
+    appendix: Appendix,
+    /// See [`Destination::note_cut_shards`].
+    cut: BTreeSet<Vec<u8>>,
+    /// The large files that a transfer is bringing, as far as the job still has them.
+    coming: Option<Vec<Entry>>,
+    /// A file that has arrived without the rest of its checkpoint.
+    unplaced: Option<ByteBuf>,
     /// The hashes of protected files, so that each version is read once.
     hashed: HashMap<Vec<u8>, (Stamp, Option<FileHash>)>,
     /// A database that a program here has kept from being written.
@@ -129,6 +141,9 @@ impl Destination {
             guard: None,
             wanted: None,
             interrupted: None,
+            postponed: Arc::default(),
+            staging: None,
+            left: watch::Sender::default(),
             state: Arc::default(),
         }
     }
@@ -172,57 +187,14 @@ impl Destination {
         }
     }
 
-    /// Gets the files of a manifest from the other end, and tells it how that has ended.
-    pub(crate) async fn fetch(
-        &self,
-        hash: FileHash,
-        ends: &mut Ends,
-        disk: &Lane,
-    ) -> Result<(), FetchError> {
-        let fetched = self.fetch_all(hash, ends, disk).await;
-        tell_end(fetched.as_ref().err(), ends).await;
-        fetched
+    /// The files of the last transfer.
+    pub(crate) fn latest(&self) -> Arc<Manifest> {
+        Arc::clone(&self.state.lock().latest)
     }
 
-    async fn fetch_all(
-        &self,
-        hash: FileHash,
-        ends: &mut Ends,
-        disk: &Lane,
-    ) -> Result<(), FetchError> {
-        ends.1.message(&ToSource::Manifest(hash)).await?;
-        let (bytes, manifest) = manifest(&mut ends.0, hash, disk).await?;
-        self.note_replaced(&bytes);
-        let private_folders = PrivateFolders::read(&bytes).renamed(|path| self.local(path));
-        self.state.lock().private_folders = private_folders;
-        // Nothing has been written yet.
-        self.selection.check(&manifest)?;
-        let asked = Arc::new(());
-        let may_be_cut = self.guard.as_ref().is_some_and(|it| it.has_failed || it.is_early);
-        let this = Self {
-            wanted: Some(Arc::downgrade(&asked)),
-            interrupted: may_be_cut.then(|| Interrupted::new(&manifest)),
-            ..self.clone()
-        };
-        this.append_all(&manifest, ends, disk).await?;
-        let target = this.clone();
-        let all = Arc::clone(&manifest);
-        let prepare = move || {
-            let incoming = Incoming::new(target, all)?;
-            // The beginning of an outdated version may take the room of the new one.
-            incoming.target.remove_begun();
-            check_room(incoming.left, incoming.target.largest(Space::room)).map(|()| incoming)
-        };
-        let incoming = while_wanted(&mut ends.0, disk.run(prepare)).await??;
-        receive_all(incoming, ends, disk).await?;
-        self.state.lock().latest = Arc::clone(&manifest);
-        let finish = move || {
-            // Another transfer may have had one of them until now.
-            this.remove_begun();
-            this.link_all(&manifest)
-        };
-        disk.run(finish).await?;
-        Ok(self.check_busy()?)
+    /// Whether a file here has kept a result from its name.
+    pub(crate) fn has_kept(&self) -> bool {
+        !self.state.lock().kept.is_empty()
     }
 
     /// The path of an entry here.
@@ -278,7 +250,7 @@ impl Destination {
 
     /// Gives a new file or link its name and its time. `path` is that of its entry here.
     fn place(&self, folder: &OwnedFd, new: &[u8], path: &[u8], entry: &Entry) -> io::Result<()> {
-        if self.place_database(folder, new, path, entry)? {
+        if self.is_superseded(path) || self.place_database(folder, new, path, entry)? {
             return Ok(unlinkat(folder, new, AtFlags::empty())?);
         }
         let Some(name) = self.free_name(folder, path, entry) else {
@@ -308,6 +280,7 @@ impl Destination {
             let stamp = Stamp::from(&statat(folder, name, AtFlags::SYMLINK_NOFOLLOW)?).version();
             let own = Own { path: path.to_vec().into(), stamp, kind: kind.clone(), attempt };
             state.set_own(&join(split(path).0, name), Some(own));
+            self.set_common(&join(split(path).0, name), content_of(kind), Some(stamp));
         }
         state.arrived.insert(path.to_vec(), kind.content().map_or(0, |(_, size)| size));
         Ok(())
@@ -322,7 +295,7 @@ impl Target for Destination {
         self.make_way(manifest);
         let mut missing = Vec::new();
         for (index, entry @ Entry { path, kind, .. }) in (0..).zip(&manifest.entries) {
-            if *kind == Kind::Folder || self.has_arrived_before(path, kind) {
+            if *kind == Kind::Folder || !self.is_due(entry) {
                 continue;
             }
             let is_growing = self.guard.is_some() && manifest.growing.binary_search(path).is_ok();
@@ -354,7 +327,7 @@ impl Target for Destination {
                 missing.push(index);
             }
         }
-        Ok(missing)
+        self.plan_staging(manifest, missing)
     }
 
     fn create(&mut self, entry: &Entry) -> io::Result<(File, Self::New)> {
@@ -382,7 +355,7 @@ impl Target for Destination {
         // Closing writes the file on NFS. Its lock has to last until it has its name.
         let _locked = file.try_clone();
         drop(file);
-        let placed = flushed.and_then(|()| self.place(&new.0, &new.1, &new.2, entry));
+        let placed = flushed.and_then(|()| self.stage(&new.0, &new.1, &new.2, entry));
         placed.map_err(|error| {
             let explained = explain(&new.2, &error);
             self.discard(new);
@@ -406,6 +379,10 @@ impl Target for Destination {
     /// A database may change all the time. It comes at the end.
     fn skips_changed(&self) -> bool {
         self.guard.as_ref().is_some_and(|guard| guard.is_early)
+    }
+
+    fn skip(&mut self, entry: &Entry) -> io::Result<()> {
+        self.do_without(&entry.path)
     }
 
     fn discard(&mut self, (folder, new, _): Self::New) {

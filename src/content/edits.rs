@@ -96,7 +96,7 @@ pub(crate) async fn apply(
             Ok((folder, offered, staging, incoming))
         };
         let (folder, offered, staging, incoming) = disk.run(prepare).await?;
-        let received = receive_all(incoming, ends, disk).await;
+        let received = receive_all(incoming, ends, disk, &Default::default()).await;
         // The staged files are removed on that thread, also after a failure.
         let finish = move || {
             let private = PrivateFolders::read(&bytes);

@@ -214,11 +214,13 @@ pub(super) async fn receive_all<T: Target>(
     incoming: Incoming<T>,
     (reader, writer): &mut Ends,
     disk: &Lane,
+    left: &watch::Sender<u64>,
 ) -> Result<(), FetchError> {
+    left.send_replace(incoming.left);
     let mut incoming = Some(incoming);
     while let Some((request, bytes)) = incoming.as_ref().and_then(|it| it.request(|_| false)) {
         writer.message(&request).await?;
-        let received = receive(reader, bytes, &mut incoming, disk, &Default::default()).await;
+        let received = receive(reader, bytes, &mut incoming, disk, left).await;
         received.map_err(|error| match error {
             // It was there a moment ago: a program is writing it.
             FetchError::Refused(why) => FetchError::Unreadable(why),
@@ -371,7 +373,7 @@ pub(super) async fn manifest(
 }
 
 /// How many bytes follow.
-async fn answer(reader: &mut Reader) -> Result<u64, FetchError> {
+pub(super) async fn answer(reader: &mut Reader) -> Result<u64, FetchError> {
     match in_time(reader.message()).await? {
         ToFetcher::Sending(bytes) => Ok(bytes),
         ToFetcher::Refused { why } => Err(FetchError::Refused(why)),
@@ -398,7 +400,7 @@ async fn data(reader: &mut Reader, left: u64) -> Result<Bytes, FetchError> {
     timeout(SILENT_MAX, receive).await.unwrap_or(Err(StreamError::Closed.into()))
 }
 
-async fn next_data(reader: &mut Reader) -> Result<Bytes, FetchError> {
+pub(super) async fn next_data(reader: &mut Reader) -> Result<Bytes, FetchError> {
     match reader.next().await? {
         Frame::Data { bytes, .. } if !bytes.is_empty() => Ok(bytes),
         Frame::Control(ToFetcher::Refused { why }) => Err(FetchError::Refused(why)),

@@ -29,7 +29,11 @@ const ASKED_EVERY: Duration = Duration::from_millis(200);
 /// and so notices damage.
 const SHARED_FOR: Duration = Duration::from_secs(10);
 
-/// The hash of a file and when its reading has ended. The reader holds the lock.
+/// That time is a second longer for so many bytes. Each download of a log lists the checkpoints,
+/// too.
+const BYTES_PER_SHARED_SECOND: u64 = 10_000_000;
+
+/// The hash of a file, and until when others get it. The reader holds the lock.
 type Reading = Arc<Mutex<Option<(FileHash, Instant)>>>;
 
 /// The files that this process has read recently, by device and stamp.
@@ -87,7 +91,8 @@ pub(super) fn hash_finished(
     }
     let (hash, size) = hash_start(file, about.len(), go_on)?;
     let is_same = Stamp::from(&file.metadata()?) == Stamp::from(&about);
-    *reading = is_same.then(|| (hash, clock::now()));
+    let until = clock::now() + SHARED_FOR + Duration::from_secs(size / BYTES_PER_SHARED_SECOND);
+    *reading = is_same.then_some((hash, until));
     Ok((hash, size))
 }
 
@@ -97,7 +102,7 @@ fn while_wanted(is_wanted: bool) -> io::Result<()> {
 
 fn reading_of(version: (u64, Stamp)) -> Reading {
     let mut all = READINGS.lock();
-    let is_recent = |(_, ended): (FileHash, Instant)| clock::now().since(ended) < SHARED_FOR;
+    let is_recent = |(_, until): (FileHash, Instant)| clock::now() < until;
     all.retain(|(_, it)| Arc::strong_count(it) > 1 || it.lock().is_some_and(is_recent));
     if let Some((_, reading)) = all.iter().find(|(known, _)| *known == version) {
         return Arc::clone(reading);

@@ -31,6 +31,11 @@ pub(super) trait Target: Send + 'static {
         false
     }
 
+    /// The transfer continues without such a file.
+    fn skip(&mut self, _: &Entry) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Removes a file that will never be complete.
     fn discard(&mut self, new: Self::New);
 
@@ -207,6 +212,7 @@ impl<T: Target> Incoming<T> {
                 if !self.target.skips_changed() {
                     return Err(WriteError::Changed(index));
                 }
+                self.target.skip(entry)?;
             }
             self.missing.pop_front();
         }

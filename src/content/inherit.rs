@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde_bytes::ByteBuf;
+use tokio::sync::watch;
 
 use super::checksums::Checksums;
 use super::fetch::{FetchError, manifest, receive_all};
@@ -62,6 +63,8 @@ pub(crate) struct Merge {
     claims: BTreeMap<ByteBuf, (Option<Entry>, Vec<usize>)>,
     pub(crate) clashes: Vec<Clash>,
     inherited: Inherited,
+    /// The bytes of the present source that have not arrived.
+    pub(crate) left: watch::Sender<u64>,
 }
 
 impl Merge {
@@ -96,6 +99,11 @@ impl Merge {
             sources.push(source);
         }
         needed
+    }
+
+    /// How many paths the sources have named so far.
+    pub(crate) fn paths(&self) -> usize {
+        self.claims.len()
     }
 
     /// Leaves nothing at a path, not even what the job was submitted with.
@@ -153,7 +161,7 @@ impl Merge {
         };
         let incoming = store.disk.run(prepare).await?;
         drop(stays);
-        receive_all(incoming, ends, &store.disk).await?;
+        receive_all(incoming, ends, &store.disk, &self.left).await?;
         store.grown.notify_one();
         Ok(ends.1.message(&ToSource::Done).await?)
     }

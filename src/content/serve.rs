@@ -84,7 +84,7 @@ pub(crate) struct Contents {
     pub(crate) entries: Vec<u32>,
     /// The bytes to send.
     pub(crate) bytes: u64,
-    skip: u64,
+    pub(super) skip: u64,
     /// The chunks that the other end has of the only entry.
     known: HashSet<u64>,
 }

@@ -227,9 +227,13 @@ impl Interrupted {
     pub(super) fn has_cut(self, entry: &Entry, before: u64) -> bool {
         let Some((_, size)) = entry.kind.content() else { return false };
         let is_last = entry.modified >= self.last.map(|last| last.saturating_sub(LAST_WITHIN));
-        let is_shorter = size < before && (size == 0 || before - size > SHRINKS_BY_MAX);
-        is_last && is_shorter && !is_log(&entry.path)
+        is_last && is_cut(size, before) && !is_log(&entry.path)
     }
+}
+
+/// Whether a file looks like the beginning of one that had `before` bytes.
+pub(super) const fn is_cut(size: u64, before: u64) -> bool {
+    size < before && (size == 0 || before - size > SHRINKS_BY_MAX)
 }
 
 /// Whether a process is known to have a file open or mapped for writing. A write to a mapping may

@@ -30,6 +30,8 @@ pub use self::array::ArrayProgress;
 #[cfg(feature = "daemon")]
 pub(crate) use self::array::family_of;
 pub use self::gang::GangProgress;
+#[cfg(feature = "daemon")]
+pub(crate) use self::gang::task_of_rank;
 pub use self::machine::{Effect, Input, Jobs, UNENDED_MAX};
 
 use serde::{Deserialize, Serialize};

@@ -9,7 +9,7 @@ mod accompany;
 mod change;
 pub(super) mod disk_watch;
 mod edits;
-mod folder;
+pub(super) mod folder;
 pub(super) mod gate;
 pub(super) mod gpu_watch;
 mod grace;

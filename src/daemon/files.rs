@@ -11,6 +11,7 @@ mod room;
 mod serving;
 mod turns;
 
+use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 
@@ -179,8 +180,13 @@ impl Files {
                 let has_results =
                     carried.is_some() || owner.inherited.changes != Manifest::default();
                 let name = task.to_string();
+                let at_start = match &carried {
+                    Some((_, results)) => content::with_results(&manifest, results).into(),
+                    None => Arc::clone(&manifest),
+                };
                 match self.store.copy(files, manifest, carried.clone(), name, owner.clone()).await {
                     Ok(mut project) => {
+                        project.copies.at_start = Some(at_start);
                         if has_results {
                             let carried = carried.as_ref().map(|(_, results)| &**results);
                             content::edits::note_sent(&mut project.copies, &sent, carried);
@@ -281,7 +287,7 @@ impl Files {
                     let why = format!("cannot copy its files from {home_name}: {error}");
                     refuse(why, matches!(error, FetchError::Disk(_) | FetchError::Stream(_)))
                 })?,
-                () = tell => {}
+                never = tell => match never {},
             }
         }
     }
@@ -352,7 +358,11 @@ impl Files {
 }
 
 /// Tells the user how far a transfer is, of which these bytes are left. Never returns.
-async fn tell_progress(left: watch::Receiver<u64>, from: &str, starting: &Starting) {
+pub(super) async fn tell_progress(
+    left: watch::Receiver<u64>,
+    from: &str,
+    starting: &Starting,
+) -> Infallible {
     let mut start = None;
     loop {
         clock::sleep_until(Some(clock::now() + TELL_EVERY)).await;

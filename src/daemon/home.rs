@@ -10,6 +10,7 @@ pub(super) mod followers;
 pub(super) mod needed_results;
 pub(super) mod notifier;
 pub(super) mod sharing;
+pub(super) mod tasks;
 #[cfg(test)]
 mod tests;
 pub(super) mod watchers;

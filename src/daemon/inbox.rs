@@ -220,7 +220,11 @@ pub(crate) enum Which {
 pub(crate) struct Carrying {
     /// The job whose record the holders store: for an element, its array.
     pub(crate) stored_with: JobId,
-    pub(crate) node: NodeId,
+    /// The task with rank 0, and the nodes of all tasks by rank.
+    pub(crate) first: TaskId,
+    pub(crate) nodes: Vec<NodeId>,
+    /// How another of these tasks has failed.
+    pub(crate) failure: Option<crate::model::task::Outcome>,
     pub(crate) secret: u64,
     pub(crate) carried: Carried,
     /// Names the manifest of the files that the job was submitted with.
@@ -229,9 +233,8 @@ pub(crate) struct Carrying {
     pub(crate) has_retries: bool,
     /// False if the job starts again only when its user requeues it.
     pub(crate) restarts_by_itself: bool,
-    /// Whether the job may give way, and whether it runs on several nodes.
+    /// Whether the job may give way.
     pub(crate) is_preemptible: bool,
-    pub(crate) has_others: bool,
     /// The other nodes that store the record of the job.
     pub(crate) holders: Vec<NodeId>,
 }

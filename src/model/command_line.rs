@@ -116,6 +116,9 @@ pub struct Details {
     /// The jobs whose results it gets, and the paths that it shares.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) pipeline: Option<Box<Pipeline>>,
+    /// In a submission: the file with the index of the job's project, on the user's machine.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) result_index: Option<Box<str>>,
     /// The services that it calls.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) calls: Vec<String>,
@@ -212,6 +215,7 @@ impl Details {
             text.truncate(text.floor_char_boundary(DETAIL_MAX));
         }
         self.steps.clear();
+        self.result_index = None;
         self.results.clear();
         self.service = self.public().service;
         (self.interruptions, self.standing) = (None, None);

@@ -11,6 +11,7 @@ use serde_bytes::ByteBuf;
 
 use super::cbor::is_default;
 use super::files::{is_in_or_at, is_path};
+use super::gang::NODES_MAX;
 use super::id::{JobId, NodeId, as_text};
 use super::signed::Signable;
 use super::task::TaskId;
@@ -40,6 +41,9 @@ pub(crate) struct Pipeline {
     /// In a submission: all stages whose results the user's machine lacks, earlier ones first.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) stages: Vec<Stage>,
+    /// In a submission: the files that the job gets from the nodes of earlier jobs.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) lent: Vec<Lent>,
     /// In a submission: the user's folder with the records of shared paths.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) registry: String,
@@ -99,6 +103,30 @@ pub(crate) struct PlannedInputs {
     /// All stages whose results the user's machine lacks, earlier ones first.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) stages: Vec<Stage>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) lent: Vec<Lent>,
+}
+
+/// How far a job is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) enum JobPhase {
+    Running,
+    /// It was cancelled or has given way, so its tasks had time to save.
+    Stopped,
+    Failed,
+    Succeeded,
+}
+
+/// Results of an ended job that a new job gets from nodes, and not from its user's machine.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Lent {
+    pub(crate) job: JobId,
+    pub(crate) phase: JobPhase,
+    /// The files and folders. The files that the new job has itself stay as they are.
+    pub(crate) paths: Vec<ByteBuf>,
+    /// The submitter's daemon adds them, because it may be off when the new job starts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) tasks: Vec<Ran>,
 }
 
 impl Signable for Plan {
@@ -106,7 +134,7 @@ impl Signable for Plan {
 }
 
 /// A task that has results of an ended job.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Ran {
     pub(crate) task: TaskId,
     pub(crate) node: NodeId,
@@ -135,11 +163,17 @@ impl PlannedInputs {
         let is_in_order = |(at, stage): (usize, &Stage)| {
             stage.after.len() <= at && stage.after.iter().all(|before| *before < at)
         };
-        self.stages.len() <= STAGES_MAX
+        self.stages.len() + self.lent.len() <= STAGES_MAX
+            && self.lent.iter().all(|lent| lent.tasks.len() <= NODES_MAX as usize)
             && self.shared.len() <= SHARED_MAX
             && self.root.len() < PATH_MAX
             && self.shared.iter().enumerate().all(is_apart)
             && self.stages.iter().enumerate().all(is_in_order)
+    }
+
+    /// The jobs and shared paths whose results the job reads.
+    pub(crate) fn sources(&self) -> impl Iterator<Item = JobId> {
+        self.stages.iter().map(|stage| stage.id).chain(self.lent.iter().map(|lent| lent.job))
     }
 
     /// For each stage of valid inputs, the positions of all that come before it.
@@ -161,11 +195,12 @@ impl PlannedInputs {
 impl Pipeline {
     /// What the executor needs, if the pipeline is valid.
     pub(crate) fn inputs(&self) -> Option<PlannedInputs> {
-        let Self { root, shared, stages, .. } = self.clone();
+        let Self { root, shared, stages, lent, .. } = self.clone();
         let is_valid = self.after.len() <= STAGES_MAX
             && self.registry.len() < PATH_MAX
             && self.after.iter().all(|id| id.parse::<JobId>().is_ok());
-        Some(PlannedInputs { root, shared, stages }).filter(|inputs| is_valid && inputs.is_valid())
+        Some(PlannedInputs { root, shared, stages, lent })
+            .filter(|inputs| is_valid && inputs.is_valid())
     }
 
     /// The jobs whose results must reach the user's folder before those of this one.

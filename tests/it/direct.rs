@@ -127,6 +127,24 @@ async fn a_job_whose_large_file_changes_on_the_way_runs_once_with_all_its_input(
     }
 }
 
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_job_that_is_submitted_again_gets_no_later_code() {
+    let (mesh, root) = large_project().await;
+    fs::write(root.join("train.py"), "first").unwrap();
+    let (job, mut stderr) = begin(&mesh.nodes[1], &root, &[]).await;
+
+    let weights = File::create(root.join("set/weights")).unwrap();
+    read_until(&mut stderr, "submitting the job again").await;
+    fs::write(root.join("train.py"), "second").unwrap();
+    drop(weights);
+
+    read_until(&mut stderr, "the job has not run: train.py was edited since its submission").await;
+    let output = job.wait_with_output().await.unwrap();
+    assert_eq!((output.status.success(), text(&output.stdout)), (false, String::new()));
+    mesh.stop().await.unwrap();
+}
+
 /// The node closes the stream at the changed file, while the command is still sending the next.
 #[deadline::test]
 #[ignore = "slow"]
@@ -136,6 +154,7 @@ async fn a_change_in_place_in_the_middle_of_the_transfer_is_noticed() {
     let (job, mut stderr) = begin(&mesh.nodes[1], &root, &[]).await;
     let weights = File::options().write(true).open(root.join("set/weights")).unwrap();
     weights.write_all_at(b"x", BYTES - 1).unwrap();
+    drop(weights);
     read_until(&mut stderr, "`set/weights` has changed meanwhile; submitting the job again").await;
     assert_has_submitted_files(job).await;
     mesh.stop().await.unwrap();

@@ -7,9 +7,12 @@ use crate::live::mesh::Mesh;
 use crate::manual;
 use crate::support::{call, code, mesh, mesh_of_users, on_all_nodes, program, skipped, text};
 
+mod checkpoints;
 mod databases;
+mod guards;
 mod messages;
 mod project;
+mod ranks;
 mod services;
 mod sources;
 mod stages;

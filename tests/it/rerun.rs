@@ -142,7 +142,7 @@ async fn only_failed_elements_run_again_and_the_next_job_gets_all_results() {
             gpuvine release sweep; fails gpuvine wait sweep sum"
         );
         desk.prints(&first, &["to run the failed elements again"]).await;
-        let one = "gpuvine rerun sweep.4 -e V=new; gpuvine wait sweep";
+        let one = "gpuvine rerun sweep.4 -e V=new; fails gpuvine wait sweep";
         desk.prints(one, &["element 4%2, leaving 2 more", "(sum) does not follow yet"]).await;
         let rest = "gpuvine rerun sweep; gpuvine wait sum sweep; gpuvine logs sum";
         let all = "old:6:0-5 new:6:0-5 new:6:0-5 old:6:0-5 new:6:0-5 old:6:0-5\n";

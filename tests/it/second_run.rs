@@ -120,10 +120,8 @@ async fn a_file_that_the_job_could_not_see_is_never_replaced() {
     let alpha = &mesh.nodes[0];
     let root = project(&mesh, &[IGNORED, ("runs/model", &"good".repeat(500))]);
     let script = "mkdir -p runs; ls runs; echo new > runs/model";
-    let too_large = "2.0 kB is more than the limit of 1.0 kB; to send it, add --upload-max";
     for (number, (options, why)) in (2..).zip([
-        (&["--upload-max", "1kB", "-q"][..], too_large),
-        (&["--fresh"], "the job starts without the files in runs"),
+        (&["--fresh"][..], "the job starts without the files in runs"),
         (&["--no-upload"], "the job starts without runs"),
         (&["--fresh", "-d", "-Jlater"], "the job starts without the files in runs"),
     ]) {
@@ -146,7 +144,7 @@ async fn results_that_git_does_not_ignore_do_not_keep_the_next_job_from_starting
     let root = project(&mesh, &[("runs/model", &"x".repeat(2_000))]);
     let options = ["--out", "runs", "--upload-max", "1kB"];
     let (printed, told) = succeeds(&mesh.nodes[0], &root, &options, "ls runs").await;
-    assert!(printed.is_empty() && told.contains("starts without the files in runs"), "{told}");
+    assert!(printed == "model\n", "{told}");
     mesh.stop().await.unwrap();
 }
 

@@ -31,6 +31,11 @@ impl Client {
         Self { skip_redraws, ..self.clone() }
     }
 
+    /// Lets [`Self::attach`] skip no attempt of a job. Earlier daemons ignore that.
+    pub(crate) fn with_all_attempts(&self, all_attempts: bool) -> Self {
+        Self { all_attempts, ..self.clone() }
+    }
+
     /// The parameters that ask for the last lines. Earlier daemons ignore `skip_redraws`.
     pub(super) fn tail_query(&self, lines: u64) -> String {
         format!("&tail={lines}&skip_redraws={}", self.skip_redraws)

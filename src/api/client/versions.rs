@@ -45,11 +45,25 @@ impl Client {
 impl crate::api::NodeView {
     /// Whether this is a node of 0.1 that a new job may meet. Laptops of others do not count.
     pub(crate) fn holds_back_jobs(&self) -> bool {
+        self.may_meet_jobs() && self.is_before_0_2()
+    }
+
+    /// Whether this node may run or store a new job of this machine.
+    pub(crate) fn may_meet_jobs(&self) -> bool {
         let matters = self.me || self.gpus_total > 0 || self.always_on != Some(false);
-        matters && self.is_before_0_2() && !self.state.has_left()
+        matters && !self.state.has_left()
     }
 
     pub(crate) fn is_before_0_2(&self) -> bool {
         Release::of(&self.version) < Release::V0_2
+    }
+}
+
+impl Client {
+    /// Whether all nodes that may run or store a job of this machine have at least this release.
+    pub(crate) async fn has_only(&self, release: Release) -> Result<bool, ClientError> {
+        let nodes = self.until_answered(async |client| client.nodes().await).await?;
+        let mut involved = nodes.iter().filter(|node| node.may_meet_jobs());
+        Ok(involved.all(|node| Release::of(&node.version) >= release))
     }
 }

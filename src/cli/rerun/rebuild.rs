@@ -11,6 +11,7 @@ use crate::cli::slurm::sbatch;
 use crate::client::history::elements::Elements;
 use crate::client::history::graph::find;
 use crate::client::history::{self, Submission, advice};
+use crate::client::job::output::OpenMode;
 use crate::client::job::{Job, JobOptions};
 use crate::model::shell_command::ShellCommand;
 use crate::model::text::shorten;
@@ -103,6 +104,10 @@ impl Rerun<'_> {
             }
         };
         view.explain = explains;
+        // The file also has the output of the elements that are not repeated.
+        if new.part.is_some() && !job.options.files.are_for_each_element() {
+            job.options.files.open_mode.get_or_insert(OpenMode::Append);
+        }
         new.note_variables(job.options.env.iter());
         self.check_variables(old, (earlier, &new), &job, &now.env)?;
         if earlier.has_input && (job.options.detach || !history::has_input()) {

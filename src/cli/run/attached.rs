@@ -19,6 +19,7 @@ use crate::client::results::Arriving;
 use crate::client::results::unnamed::tell_left_files;
 use crate::client::submit::{Ready, Sender};
 use crate::model::compat::task::TaskOptions;
+use crate::model::text::printable_bytes;
 use crate::signals::Signals;
 
 /// What a user wants who watches a job.
@@ -37,21 +38,33 @@ impl Attached {
     /// node, `again` is submitted in its place.
     pub(super) async fn run(
         self,
-        ready: Ready,
+        mut ready: Ready,
         again: Option<Box<Job>>,
         globals: &Globals,
         client: &Client,
         printer: &Printer,
     ) -> Result<Exit, Failure> {
-        let startup = ready.startup.clone();
+        let startup = ready.startup.clone().unwrap_or_default();
+        let first = std::mem::take(&mut ready.sent);
         let exit = self.clone().run_once(ready, globals, client, printer).await;
         // The daemon refuses the job if the file has changed before the submission.
         let has_never_run = |it: &Failure| it.error.is(Code::NotSent) || it.error.is(Code::NoFiles);
         let again = again.filter(|_| exit.as_ref().is_err_and(has_never_run));
-        let Some((job, why)) = again.zip(startup.and_then(|it| it.failure())) else { return exit };
-        printer.message(&format!("{why}; submitting the job again, with the present files"));
+        let Some((job, why)) = again.zip(startup.failure()) else { return exit };
+        printer.message(&format!("{why}; submitting the job again when that file is saved"));
         let sender = Sender { client, progress: printer, quiet: self.quiet };
-        let send = async { sender.send_files(sender.draft(*job).await?).await };
+        let send = async {
+            if !startup.is_saved().await {
+                return Err(not_repeated("a program keeps writing that file"));
+            }
+            let ready = sender.send_files(sender.draft(*job).await?).await?;
+            let edited =
+                ready.sent.edited_since(&first).find(|path| Some(*path) != startup.changed_path());
+            match edited.map(printable_bytes) {
+                Some(path) => Err(not_repeated(&format!("{path} was edited since its submission"))),
+                None => Ok(ready),
+            }
+        };
         // Since the first session, signals do not end this process by themselves.
         let mut signals = Signals::new()?;
         let ready = tokio::select! {
@@ -63,7 +76,7 @@ impl Attached {
 
     async fn run_once(
         self,
-        Ready { mut submit, results, repository, held, submission, startup }: Ready,
+        Ready { mut submit, results, repository, held, submission, startup, expected, .. }: Ready,
         globals: &Globals,
         client: &Client,
         printer: &Printer,
@@ -81,7 +94,9 @@ impl Attached {
         session.rejection_hint = rejection_hint;
         session.submission = submission;
         session.startup = startup;
-        let results = results.map(Arriving::new).transpose()?;
+        let index = expected.as_ref().map(|expected| expected.index.clone());
+        session.expected = expected;
+        let results = results.map(|results| Arriving::new(results, index)).transpose()?;
         let pipeline = *submit.details.pipeline.clone().unwrap_or_default();
         let results = results.map(|own| Returning { own, pipeline, held: held.into() });
         let running = session.running();
@@ -105,4 +120,9 @@ impl Attached {
         }
         exit
     }
+}
+
+fn not_repeated(why: &str) -> Failure {
+    let error = Code::NotSent.error(format!("the job has not run: {why}"));
+    error.hint("run the command again when the files are ready").into()
 }

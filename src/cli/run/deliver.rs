@@ -22,6 +22,7 @@ use crate::client::job::output::OutputOptions;
 use crate::client::pipeline::arrival::shared_paths;
 use crate::client::progress::Notice;
 use crate::client::results::{Arriving, Received, elements};
+use crate::content::index::ResultIndex;
 use crate::model::pipeline::Pipeline;
 use crate::model::results::Delivery;
 
@@ -41,6 +42,9 @@ pub(crate) struct Args {
     /// The file with the job's shared paths, if it has any. The user may not read it
     #[arg(long, value_parser = read_pipeline)]
     pipeline: Option<Box<Pipeline>>,
+    /// The index of the job's project
+    #[arg(long)]
+    index: Option<PathBuf>,
     /// Only get what the running job has written so far
     #[arg(long)]
     early: bool,
@@ -178,11 +182,11 @@ async fn deliver(
         // Another wait for that node would hold up the results of the user's other jobs.
         return Err(Code::NoResults.error(why).into());
     }
-    let arriving = Arriving::new(results.clone())?;
+    let arriving = Arriving::new(results.clone(), args.index.clone().map(ResultIndex::at))?;
     let mut notice = Notice::new(printer, true);
     let array = job.array.as_ref().and_then(|it| it.spec.parse().ok());
     let own = if let Some(array) = array {
-        elements::receive((&job, &array), results, journal, &home, &mut notice).await?
+        elements::receive((&job, &array), &arriving, journal, &home, &mut notice).await?
     } else {
         journal.map_or(Ok(()), |journal| arriving.continue_with(journal))?;
         if args.early {

@@ -36,6 +36,7 @@ use crate::client::pipeline::arrival::Returning;
 use crate::client::progress::Notice;
 use crate::client::progress::when_ready;
 use crate::client::project::direct::Startup;
+use crate::client::submit::Expected;
 use crate::clock;
 use crate::core::jobs::input::Limits;
 use crate::model::stream::Output;
@@ -77,6 +78,7 @@ pub(in crate::cli) struct Session<'a> {
     pub(super) rejection_hint: Option<String>,
     /// Saved as soon as the id of the job is known.
     pub(super) submission: Option<Box<Submission>>,
+    pub(super) expected: Option<Expected>,
     /// Set if this process sends files directly to the node.
     pub(super) startup: Option<Startup>,
     has_printed_all: bool,
@@ -133,6 +135,7 @@ impl<'a> Session<'a> {
             incomplete: false,
             rejection_hint: None,
             submission: None,
+            expected: None,
             startup: None,
             has_printed_all: false,
             interrupts: Interrupts::default(),
@@ -370,10 +373,13 @@ impl<'a> Session<'a> {
         if self.next.advance(&frame) {
             self.tail = None;
         }
-        if let Frame::Job(job) | Frame::Ended(job) = &frame
-            && let Some(submission) = self.submission.take()
-        {
-            submission.save(job, self.printer);
+        if let Frame::Job(job) | Frame::Ended(job) = &frame {
+            if let Some(submission) = self.submission.take() {
+                submission.save(job, self.printer);
+            }
+            if let Some(expected) = self.expected.take() {
+                expected.save(job);
+            }
         }
         match frame {
             Frame::Stdout(bytes) => self.print(0, Output::Stdout, bytes),

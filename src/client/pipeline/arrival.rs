@@ -133,7 +133,10 @@ impl Homecoming<'_> {
         let has_used = |job: &&JobView| job.started.is_some() && record.is_of(job);
         let last = jobs.iter().filter(has_used).max_by_key(|job| &job.ended);
         let has_succeeded = !is_early && last.is_none_or(has_ended_well);
+        let mut commands = jobs.iter().filter(has_used).filter(|job| job.details.service.is_none());
         let phase = Phase {
+            follows_failure: !commands.all(has_ended_well),
+            id: shared.id.to_string(),
             suffix: format!("job-{}", shared.id),
             attempt: 0,
             is_early,

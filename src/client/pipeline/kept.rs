@@ -1,10 +1,13 @@
 //! Asks nodes what they still keep of the jobs before a new one.
 
+use std::path::Path;
+
 use tokio::time::timeout;
 
 use crate::api::client::Client;
 use crate::api::disk::DiskKind;
 use crate::api::{DeliveryState, JobView};
+use crate::client::results::index_of;
 use crate::client::task_files::TaskFiles;
 use crate::model::array::Array;
 use crate::model::pipeline::Stage;
@@ -14,11 +17,14 @@ use crate::model::time::Duration;
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 
 /// Whether the results of an ended job have come to the machine that has submitted it.
-pub(super) async fn has_arrived(job: &JobView, client: &Client) -> bool {
+pub(super) async fn has_arrived(job: &JobView, root: &Path, client: &Client) -> bool {
     if !job.details.brings_results {
         return matches!(job.results, Some(DeliveryState::Arrived(_) | DeliveryState::Partial(_)));
     }
-    // `gpuvine run` may still be fetching them, or may have failed to. Only their node knows that.
+    if let Some(has_arrived) = index_of(root).has_arrived(&job.id) {
+        return has_arrived;
+    }
+    // Without the index, only their node knows whether `gpuvine run` has fetched them.
     // If the node is off, the usual case is assumed, so that the next job does not wait for it.
     if client.is_node_away(job).await {
         return true;

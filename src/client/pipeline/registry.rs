@@ -11,7 +11,6 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::AtFlags;
 use serde::{Deserialize, Serialize};
 
 use crate::api::client::Client;
@@ -71,18 +70,9 @@ impl Record {
                 Database::open(root.as_ref()?, path, None)?.hash_with_log()?,
             ))
         };
-        // Results that have arrived during the submission are no changes of the user.
-        let just_arrived = |entry: &Entry| {
-            let (content, _) = entry
-                .kind
-                .content()
-                .filter(|_| is_in_or_at(&entry.path, shared.path.as_bytes()))?;
-            let found =
-                rustix::fs::statat(root.as_ref()?, &entry.path[..], AtFlags::empty()).ok()?;
-            (Stamp::from(&found).changed_at() >= results.since)
-                .then(|| (entry.path.clone(), content))
-        };
-        let known = sent.entries.iter().filter_map(just_arrived);
+        let path = shared.path.as_bytes();
+        let inside = sent.entries.iter().filter(|entry| is_in_or_at(&entry.path, path));
+        let known = inside.filter_map(|entry| Some((entry.path.clone(), entry.kind.content()?.0)));
         let wanted = Wanted { patterns, changed: true, ..Wanted::default() };
         Self {
             checkpointed: known.chain(sent.entries.iter().filter_map(with_log)).collect(),
@@ -210,7 +200,7 @@ impl Registry {
 
     /// Continues to bring a path home.
     pub(super) fn arriving(&self, record: &Record) -> Result<Arriving, Error> {
-        let mut arriving = Arriving::new(record.results.clone())?;
+        let mut arriving = Arriving::new(record.results.clone(), None)?;
         arriving.checkpointed.clone_from(&record.checkpointed);
         arriving
             .continue_with(lockable().create(true).open(self.path(record.shared.id, JOURNAL))?)?;

@@ -19,7 +19,8 @@ pub(super) use self::snapshot::Snapshot;
 pub(crate) use self::startup::Startup;
 use crate::api::client::{Client, Delivery};
 use crate::clock;
-use crate::content::{self, Request, Serve};
+use crate::content::{self, Opened, Request, Serve};
+use crate::fs::logs::is_log;
 use crate::model::files::FileHash;
 use crate::model::time::Duration;
 use crate::spawn;
@@ -107,7 +108,10 @@ impl DirectFiles {
                         if *is_borrowed { Arc::clone(&startup.sent) } else { Arc::default() };
                     match serve.send_counting(contents, ends, &count).await {
                         Ok(Ok(())) => {}
-                        Ok(Err(unreadable)) => break unreadable.to_string(),
+                        Ok(Err(unreadable)) => {
+                            self.note_changed(unreadable.index);
+                            break unreadable.to_string();
+                        }
                         Err(lost) => {
                             request = self.reason_for_closing(ends).await.ok_or(lost)?;
                             continue;
@@ -115,6 +119,7 @@ impl DirectFiles {
                     }
                 }
                 Request::Changed(index) => {
+                    self.note_changed(index);
                     break format!("`{}` has changed meanwhile", serve.manifest.shown(index));
                 }
                 Request::Failed(_) if *is_borrowed => return Ok(false),
@@ -130,6 +135,14 @@ impl DirectFiles {
             warn(&format!("{told}: press Ctrl-C, and run it again"));
         }
         Ok(false)
+    }
+
+    fn note_changed(&self, index: u32) {
+        let Some(entry) = self.serve.manifest.entries.get(index as usize) else { return };
+        self.startup.changed.get_or_init(|| match (self.serve.open)(entry) {
+            Ok(Opened::File(file)) if !is_log(&entry.path) => (entry.path.to_vec(), Some(file)),
+            _ => (entry.path.to_vec(), None),
+        });
     }
 
     /// The other end does not wait for the remaining files after a fault, but says what it was.

@@ -15,6 +15,7 @@ use crate::client::Error;
 use crate::client::project::outgoing::{Asked, Private, may_leave};
 use crate::content::PrivateFolders;
 use crate::content::edits::version_of;
+use crate::content::ranks::is_of_other_rank;
 use crate::model::edits::{ProjectState, Skipped, Version};
 use crate::model::files::{Entry, Kind, Manifest, ancestors, is_in_or_at, split};
 
@@ -206,6 +207,7 @@ fn is_by_product(name: &[u8]) -> bool {
     is_swap
         || name.ends_with('~')
         || name.starts_with(".#")
+        || is_of_other_rank(name.as_bytes())
         || name == ".DS_Store"
         || name.rsplit_once(".job-").is_some_and(|(_, number)| is_number(number))
 }

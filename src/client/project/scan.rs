@@ -3,6 +3,7 @@
 mod accents;
 mod earlier;
 mod inherited;
+mod newest;
 mod stream;
 
 use std::collections::BTreeSet;
@@ -19,8 +20,9 @@ pub(in crate::client) use self::inherited::Inherited;
 pub(super) use self::stream::{has_more_than, stream_data};
 use super::rules::{Decision, GIT, OWN, Rules};
 use crate::client::Error;
+use crate::content::checkpoint::is_step;
 use crate::content::{PrivateFolders, map_parallel, may_follow};
-use crate::fs::stamp::Stamp;
+use crate::fs::stamp::{Stamp, UNFINISHED};
 use crate::model::files::{ENTRIES_MAX, join, portable_link, split};
 use crate::model::folder::resolve;
 
@@ -123,6 +125,10 @@ impl Found {
         Self { path, what, modified: stamp.modified.try_into().ok() }
     }
 
+    fn size(&self) -> u64 {
+        self.stamp().map_or(0, |stamp| stamp.size)
+    }
+
     /// `None` if this is no file.
     pub(super) fn stamp(&self) -> Option<&Stamp> {
         match &self.what {
@@ -200,7 +206,12 @@ fn list(
     let mut search = Search::new(root, data, earlier, is_project);
     let mut listed = 0;
     while let Some(mut folder) = search.folders.pop() {
-        for entry in search.entries(&mut folder)? {
+        let entries = search.entries(&mut folder)?;
+        if is_project && is_step(&folder.path) && is_arriving(&entries) {
+            search.scan.found.retain(|found| found.path != folder.path);
+            continue;
+        }
+        for entry in entries {
             search.add(&folder, entry)?;
         }
         listed += 1;
@@ -375,6 +386,12 @@ impl<'a> Search<'a> {
         tracing::debug!(path, reason = why, "left out of the upload");
         self.scan.left_out.push(LeftOut { path, at, why });
     }
+}
+
+/// Whether a folder has only incomplete downloads. A trainer would try to load that checkpoint.
+fn is_arriving(entries: &[DirEntry]) -> bool {
+    let mut names = entries.iter().map(DirEntry::file_name);
+    !entries.is_empty() && names.all(|name| name.as_bytes().starts_with(UNFINISHED))
 }
 
 fn too_many(root: &Path, is_project: bool) -> Error {

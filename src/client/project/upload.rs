@@ -22,9 +22,12 @@ use crate::api::{ApiError, Code, SubmitFiles};
 use crate::client::Error;
 use crate::client::progress::Notice;
 use crate::client::progress::{Progress, size};
+use crate::client::results::lending::Lending;
 use crate::client::start_files::StartFiles;
+use crate::content::checkpoint::LARGE_FILE;
 use crate::content::{Open, PrivateFolders, Serve, hash, opener};
 use crate::fs::lane::Lane;
+use crate::fs::logs::is_log;
 use crate::model::files::{Entry, FileHash, Manifest};
 use crate::model::order::Order as _;
 use crate::model::shell_command::ShellCommand;
@@ -51,6 +54,7 @@ pub(in crate::client) struct Upload<'a> {
     /// The command. Files that it names should be sent.
     pub(in crate::client) command: &'a [OsString],
     pub(in crate::client) start: &'a StartFiles,
+    pub(in crate::client) lending: &'a Lending,
     /// The earlier results that a scan has found.
     pub(in crate::client) results: Option<&'a Chosen>,
     /// Whether the daemon may do without a copy of large files until the job has ended.
@@ -61,11 +65,25 @@ pub(in crate::client) struct Upload<'a> {
 
 /// What a job has of its project.
 #[derive(Default)]
-pub(in crate::client) struct Sent {
+pub(crate) struct Sent {
     /// `None` if there are no files.
     pub(in crate::client) files: Option<SubmitFiles>,
     pub(in crate::client) manifest: Arc<Manifest>,
     pub(in crate::client) results: Chosen,
+}
+
+impl Sent {
+    /// The small files that were edited since an earlier submission, without results and logs.
+    pub(crate) fn edited_since<'a>(&'a self, first: &'a Self) -> impl Iterator<Item = &'a [u8]> {
+        let edited = first.manifest.changed_since(&self.manifest).filter(|(_, old)| {
+            let new = self.manifest.find(&old.path).and_then(|new| new.kind.content());
+            old.kind.content().is_some_and(|old| old.1 < LARGE_FILE && Some(old) != new)
+        });
+        let paths = edited.map(|(_, entry)| entry.path.as_slice());
+        paths.filter(|path| {
+            !is_summary(path) && !is_log(path) && !first.results.files.contains(*path)
+        })
+    }
 }
 
 /// How a transfer has ended.
@@ -82,7 +100,10 @@ impl Upload<'_> {
     /// Sends what the daemon lacks, and returns what the job has.
     pub(in crate::client) async fn send(mut self, project: &Project) -> Result<Sent, Error> {
         let mut why = not_sent("");
-        let (places, earlier) = (self.start.places(), self.start.earlier());
+        let places = self.start.places();
+        let earlier = self.start.earlier().map(|earlier| earlier.with_lending(self.lending));
+        let earlier = earlier.as_ref();
+        let mut has_agreed = !self.progress.can_ask();
         for _ in 0..TRIES {
             let mut found = scan(&project.root, &places, earlier)?;
             let inherited = self.start.inherited();
@@ -96,6 +117,10 @@ impl Upload<'_> {
             if found.is_empty() && places.is_empty() && earlier.is_none() {
                 self.tell(project, &Manifest::default(), &Way::Copied(Vec::new()), &left_out);
                 return Ok(Sent::default());
+            }
+
+            if !std::mem::replace(&mut has_agreed, true) {
+                self.confirm_checkpoint(&results)?;
             }
 
             // It would take minutes to read all of them first.
@@ -200,6 +225,19 @@ impl Upload<'_> {
         Err(told.hint(
             "or send it with --upload-max on the command line, for example --upload-max 10GB",
         ))
+    }
+
+    /// Asks before the upload of a checkpoint that is larger than the limit.
+    fn confirm_checkpoint(&self, results: &Chosen) -> Result<(), Error> {
+        let limit = self.start.earlier().and_then(|earlier| earlier.bytes_max);
+        if !results.are_sent || limit.is_none_or(|limit| results.bytes <= limit) {
+            return Ok(());
+        }
+        let message = format!("the latest checkpoint has {}", size(results.bytes));
+        if self.progress.confirm(&format!("{message}; send it?"))? {
+            return Ok(());
+        }
+        Err(Error::usage(format!("not sent: {message}")).hint("to start without it, add --fresh"))
     }
 
     /// Tells the user that the command names a file that was not sent.

@@ -9,14 +9,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::client::Client;
 use crate::api::client::RESTARTS_WITHIN;
-use crate::api::disk::Delivered;
-use crate::api::{Code, JobStatus, JobView, Results};
+use crate::api::disk::{Delivered, DiskQuery, DiskTask};
+use crate::api::{Code, JobStatus, JobView};
 use crate::client::Error;
 use crate::client::progress::Notice;
-use crate::client::results::{Arriving, Received};
+use crate::client::results::{Arriving, Phase, Received};
+use crate::client::task_files::TaskFiles;
 use crate::clock;
 use crate::content::Receipt;
-use crate::model::array::Array;
+use crate::model::array::{Array, PLACES_MAX};
+use crate::model::order::Order as _;
 use crate::model::text::printable;
 
 /// Most notes about single files and elements.
@@ -34,13 +36,16 @@ struct Progress {
     /// The batches of which something was left out. Their nodes have to keep them.
     #[serde(default)]
     partial: BTreeSet<String>,
+    /// Whether the home has forgotten where some elements have run.
+    #[serde(default)]
+    has_forgotten: bool,
 }
 
 /// Gets the results in each folder of an array. None replaces those of another one. If one
 /// fails, those of the others arrive first.
 pub(crate) async fn receive(
     (job, array): (&JobView, &Array),
-    results: &Results,
+    Arriving { results, index, .. }: &Arriving,
     journal: Option<File>,
     home: &Client,
     notice: &mut Notice<'_>,
@@ -49,7 +54,9 @@ pub(crate) async fn receive(
     let before = journal.as_ref().and_then(|it| serde_json::from_reader(BufReader::new(it)).ok());
     let mut progress: Progress = before.unwrap_or_default();
     let is_array_intact = job.array.as_ref().is_some_and(|it| it.failed + it.cancelled == 0);
-    let arriving = || Arriving::new(results.clone()).map(|it| Arriving { is_array_intact, ..it });
+    let arriving = || {
+        Arriving::new(results.clone(), index.clone()).map(|new| Arriving { is_array_intact, ..new })
+    };
     // The results of a service are its shared paths, which outlast its old replicas.
     let is_service = job.details.service.is_some();
     let (mut failed, mut failure) = (BTreeSet::new(), None);
@@ -71,6 +78,9 @@ pub(crate) async fn receive(
             _ if !element.state.is_ended() && !job.state.is_ended() => continue,
             (None, _) | (_, Some(_)) if is_service => {}
             (None, _) if matches!(element.state, JobStatus::Cancelled | JobStatus::Rejected) => {}
+            (None, _) if results.has_project && array.indexes.len() as usize > PLACES_MAX => {
+                progress.has_forgotten = true;
+            }
             (None, _) => progress.lacks(&id, "it is not known any more where it ran"),
             (Some(batch), _) if results.has_project && progress.done.contains(batch) => {}
             (_, Some(why)) => progress.lacks(&id, why),
@@ -95,6 +105,9 @@ pub(crate) async fn receive(
         if progress.notes.len() > NOTES_MAX {
             progress.notes.splice(NOTES_MAX.., ["and more".to_owned()]);
         }
+    }
+    if progress.has_forgotten && job.state.is_ended() && failure.is_none() {
+        failure = Box::pin(progress.add_forgotten(job, &arriving, home)).await.err();
     }
     arriving()?.sync()?;
     if let Some(mut journal) = journal.filter(|_| failure.is_some() || !job.state.is_ended()) {
@@ -125,6 +138,38 @@ impl Progress {
         // What is missing comes first.
         let at = if is_all { self.notes.len() } else { 0 };
         self.notes.splice(at..at, notes);
+    }
+
+    /// Gets the batches that the home has forgotten, by asking all nodes what they have.
+    async fn add_forgotten(
+        &mut self,
+        job: &JobView,
+        arriving: &impl Fn() -> Result<Arriving, Error>,
+        client: &Client,
+    ) -> Result<(), Error> {
+        let query = DiskQuery { job: Some(job.id.clone()), ..DiskQuery::default() };
+        let disks = client.disks(&query).await?;
+        for node in &disks.nodes {
+            let mut tasks: Vec<_> = node.items.iter().flat_map(|item| &item.tasks).collect();
+            tasks.retain(|task| !self.done.contains(&task.task));
+            // The last attempt of an element comes first, so that its files get their names.
+            tasks.order_by_key(|task| std::cmp::Reverse(&task.ended));
+
+            for DiskTask { task, .. } in tasks {
+                let phase =
+                    Phase { id: task.clone(), suffix: super::suffix(job), ..Phase::default() };
+                let files = TaskFiles::kept(client, &node.id, task, None);
+                let arriving = arriving()?;
+                let got = arriving.fetch_from(&files, &phase, None).await?;
+                self.add(task, arriving.report(got, &phase, None));
+                self.done.insert(task.clone());
+            }
+        }
+
+        if !disks.silent.is_empty() || client.is_a_server_away().await {
+            return Err(Code::NoResults.error("a server that may have more results is off").into());
+        }
+        Ok(())
     }
 
     fn lacks(&mut self, element: &str, why: &str) {

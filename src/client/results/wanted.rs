@@ -13,15 +13,23 @@ use crate::client::progress::{Progress, size};
 use crate::client::project::upload::Upload;
 use crate::client::project::{Chosen, Earlier, Project, RESULTS_MAX};
 use crate::client::task_files::files_of;
+use crate::content::ranks::RANK_SUFFIX;
 use crate::content::{Selection, side_files};
 use crate::fs::stamp::file_time;
 use crate::model::array::PLACES_MAX;
-use crate::model::folder::resolve;
+use crate::model::folder::{PATTERNS_MAX, resolve};
 use crate::model::results::Wanted;
-use crate::model::text::{escape_glob, printable};
+use crate::model::shell_command::ShellCommand;
+use crate::model::text::{escape_glob, printable, printable_bytes};
 
 /// How the names of SQLite databases end.
 pub(in crate::client) const DATABASES: [&str; 3] = [".db", ".sqlite", ".sqlite3"];
+
+/// Most elements of an array with `--out`. The download asks for each of them.
+const ELEMENTS_MAX: usize = 20_000;
+
+/// How many of the results that are left out are named.
+const NAMED_MAX: usize = 5;
 
 /// Further endings of DuckDB. Several jobs cannot write to such a database, so it is not shared.
 const OF_DUCKDB: [&str; 2] = [".ddb", ".duckdb"];
@@ -39,8 +47,11 @@ pub(in crate::client) fn wanted(
         let told = "--out: with --chdir, the files of the job stay in that directory of the node";
         return Err(Error::usage(told).hint("leave out one of the two"));
     }
-    if args.array.as_ref().is_some_and(|array| array.indexes.len() as usize > PLACES_MAX) {
-        let told = format!("--out: an array remembers the nodes of only {PLACES_MAX} elements");
+    // Without a project, each element has a folder that only the home can find.
+    let most = if project.is_some() { ELEMENTS_MAX } else { PLACES_MAX };
+    if args.array.as_ref().is_some_and(|array| array.indexes.len() as usize > most) {
+        let told =
+            format!("--out: results are downloaded only for arrays of up to {most} elements");
         return Err(Error::usage(told).hint("submit several smaller arrays"));
     }
     let root = match project {
@@ -54,6 +65,11 @@ pub(in crate::client) fn wanted(
         |it: &&String| DATABASES.iter().chain(&OF_DUCKDB).any(|end| it.ends_with(end));
     let logs: Vec<String> = patterns.iter().filter(is_database).map(|it| side_files(it)).collect();
     patterns.extend(logs);
+    if args.has_several_nodes() {
+        let files = patterns[..named.len()].iter().filter(|pattern| !root.join(pattern).is_dir());
+        let of_ranks: Vec<_> = files.map(|file| format!("{file}{RANK_SUFFIX}*")).collect();
+        patterns.extend(of_ranks.into_iter().take(PATTERNS_MAX.saturating_sub(patterns.len())));
+    }
     Selection::new(&patterns).map_err(|error| Error::usage(format!("--out: {error}")))?;
     if args.detach && root.to_str().is_none() {
         let told =
@@ -110,7 +126,8 @@ pub(in crate::client) fn note_earlier(
     // Every file counts as changed then, also for a daemon that does not know `unsent`.
     const NEVER_REPLACED: (i64, i64) = (0, 0);
     let named = printable(&results.named.join(", "));
-    let Some(Chosen { files, bytes, are_too_many, are_sent, unsent, protects_sent, .. }) = chosen
+    let Some(chosen @ Chosen { files, bytes, are_too_many, are_sent, unsent, protects_sent, .. }) =
+        chosen
     else {
         results.unsent = vec![ByteBuf::new()];
         results.since = NEVER_REPLACED;
@@ -131,6 +148,11 @@ pub(in crate::client) fn note_earlier(
              move those files away"
         ));
     }
+    if let Some(limit) = earlier.bytes_max
+        && *are_sent
+    {
+        tell_choice(chosen, limit, progress);
+    }
     let all = format!("{}, {}", files_of(files.len()), size(*bytes));
     // Noted even before there are any files: the results of the last run are no news to its user.
     let has_all = *are_sent || files.is_empty();
@@ -140,22 +162,42 @@ pub(in crate::client) fn note_earlier(
         _ if *are_sent && !is_news => return,
         _ if *are_sent => (format!("the job starts with the files in {named}: {all}"), false),
         None => (format!("the job starts without the files in {named}; {KEPT}"), false),
-        Some(max) => {
-            let why = match are_too_many {
-                true => format!("it has more than {RESULTS_MAX} files; name a smaller directory"),
-                false => format!(
-                    "{} is more than the limit of {}; to send it, add --upload-max {}GB",
-                    size(*bytes),
-                    size(max),
-                    bytes.div_ceil(1_000_000_000),
-                ),
-            };
+        Some(_) => {
+            let why = format!("it has more than {RESULTS_MAX} files; name a smaller directory");
             (format!("the job starts without the files in {named}: {why}; {KEPT}"), true)
         }
     };
     if is_warning || !quiet {
         progress.message(&told);
     }
+}
+
+/// Names the results that are here, but that the job will not use.
+fn tell_choice(chosen: &Chosen, limit: u64, progress: &dyn Progress) {
+    if let Some(beside) = &chosen.newer_beside {
+        let own = beside.rsplit_once(".job-").map_or("", |(own, _)| own);
+        let rename = ShellCommand::new("mv --").arg(beside).arg(own);
+        progress.message(&format!(
+            "the job starts with your {}, but an earlier job has written a newer version; to use \
+             that one: {rename}",
+            printable(own)
+        ));
+    }
+
+    let (paths, bytes @ 1..) = &chosen.too_old else { return };
+    let mut names: Vec<_> =
+        paths.iter().take(NAMED_MAX).map(|path| printable_bytes(path)).collect();
+    if paths.len() > NAMED_MAX {
+        names.push(format!("{} more", paths.len() - NAMED_MAX));
+    }
+    progress.message(&format!(
+        "the job starts without {} of older results, because of the limit of {}: {}; to send all, \
+         add --upload-max {}GB",
+        size(*bytes),
+        size(limit),
+        names.join(", "),
+        (chosen.bytes + bytes).div_ceil(1_000_000_000),
+    ));
 }
 
 /// A pattern relative to the topmost folder.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use rustix::fs::fstat;
 
 use super::{CollectError, Collected, Source};
+use crate::clock;
 use crate::content::hash;
 use crate::content::hashing::{hash_finished, hash_start};
 use crate::content::serve::Serve;
@@ -16,9 +17,7 @@ use crate::fs::below::{open_below, open_file_below};
 use crate::fs::lane::Lane;
 use crate::fs::logs::{is_log, is_record};
 use crate::fs::stamp::Stamp;
-use crate::model::cbor;
 use crate::model::compat::reasons::Omission;
-use crate::model::files::MANIFEST_MAX;
 use crate::model::files::{Entry, FileHash, Kind, Manifest, ManifestError, is_in_or_at, split};
 use crate::runtime::modified;
 
@@ -160,6 +159,9 @@ impl Source {
         }
         let (hash, size) = match self.writers {
             Writers::None => hash_finished(&file, go_on)?,
+            _ if may_change && Stamp::from(&about).is_settled(clock::wall()) => {
+                hash_finished(&file, go_on)?
+            }
             // The file may grow all the time.
             _ => hash_start(&file, about.st_size.cast_unsigned(), go_on)?,
         };
@@ -206,13 +208,8 @@ impl Source {
         disk: Lane,
     ) -> (FileHash, Serve) {
         let mut bytes = found.private_folders.encode(&manifest);
-        if let Some(replaced) = &found.replaced {
-            for list in [cbor::encode(replaced), cbor::encode(&found.confirmed_deletions)] {
-                if (bytes.len() + list.len()) as u64 > MANIFEST_MAX {
-                    break;
-                }
-                bytes.extend(list);
-            }
+        if let Some(appendix) = &found.appendix {
+            appendix.append_to(&mut bytes);
         }
         let bytes: Arc<[u8]> = bytes.into();
         let hash = hash(&bytes);

@@ -40,11 +40,11 @@ impl Destination {
         disk: &Lane,
     ) -> Result<(), FetchError> {
         let mut next = 0;
-        while self.guard.is_some() {
+        while self.guard.as_ref().is_some_and(|guard| !guard.is_backup) {
             let (this, all) = (self.clone(), Arc::clone(manifest));
             let find = disk.run(move || this.next_shorter(&all, next));
             let Some((index, incoming)) = while_wanted(&mut ends.0, find).await?? else { break };
-            receive_all(incoming, ends, disk).await?;
+            receive_all(incoming, ends, disk, &self.left).await?;
             next = index + 1;
         }
         Ok(())
@@ -67,7 +67,7 @@ impl Destination {
 
     fn shorter(&self, entry: &Entry) -> Option<Shorter> {
         let (_, size) = entry.kind.content()?;
-        if self.has_arrived_before(&entry.path, &entry.kind) {
+        if !self.is_due(entry) {
             return None;
         }
         let folder = self.folder(split(&entry.path).0, false).ok()?;

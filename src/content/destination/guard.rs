@@ -4,24 +4,24 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use rustix::fs::{AtFlags, FileType, Stat, readlinkat, statat};
-use serde::de::IgnoredAny;
 use serde_bytes::{ByteBuf, Bytes};
 
 use super::Destination;
+use crate::content::checkpoint::{folder_of, is_shard};
 use crate::content::hash;
-use crate::content::sqlite::is_database;
+use crate::content::index::decision::{Decision, Writer, decide};
+use crate::content::index::{Common, ResultIndex};
 use crate::fs::below::open_file_below;
 use crate::fs::stamp::{FileTime, Stamp, is_special};
-use crate::model::cbor;
-use crate::model::files::{Entry, is_in_or_at, join, split};
+use crate::model::files::{Entry, FileHash, Kind, Manifest, is_in_or_at, join, split};
 use crate::runtime::Replaced;
 
 /// Which files are protected, and what is added to the names of those that arrive for them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Guard {
-    /// Files that were changed at this time or later are not replaced.
+    /// A file that was not touched since this time was sent to the job, and need not be read.
     pub(crate) since: FileTime,
-    /// Neither are these files and folders, which the job has not got.
+    /// That does not hold for these files and folders.
     pub(crate) unsent: Arc<[ByteBuf]>,
     pub(crate) suffix: String,
     /// The attempt of the job from which the files come.
@@ -30,8 +30,15 @@ pub(crate) struct Guard {
     pub(crate) is_early: bool,
     /// Whether the job has ended without success.
     pub(crate) has_failed: bool,
-    /// Databases that had a log at the submission, with the hashes that a checkpoint gives them.
+    /// The contents with which a shared path has begun. A database that had a log then has the hash
+    /// that a checkpoint gives it.
     pub(crate) checkpointed: Replaced,
+    /// The index of the project, and the id of the job.
+    pub(crate) index: Option<(ResultIndex, String)>,
+    /// Whether no file gets its name before all files have arrived.
+    pub(crate) is_backup: bool,
+    /// False if the user has asked for the files, and so wants superseded ones too.
+    pub(crate) is_automatic: bool,
 }
 
 /// Why a file here was not replaced.
@@ -53,48 +60,86 @@ impl Destination {
 
     /// Whether a file that was sent to the job, or has come from it, was changed here since.
     pub(crate) fn has_changed(&self, here: &[u8]) -> bool {
-        let (above, name) = split(here);
-        let folder = self.folder(above, false).ok();
-        let found = folder.and_then(|it| statat(it, name, AtFlags::SYMLINK_NOFOLLOW).ok());
-        found.is_some_and(|found| self.protection(here, &found).is_some())
+        self.look(here).is_some_and(|found| self.protection(here, &found).is_some())
     }
 
-    /// Reads the lists that follow a manifest.
-    pub(super) fn note_replaced(&self, mut bytes: &[u8]) {
-        if self.guard.is_some() && cbor::next::<IgnoredAny>(&mut bytes).is_ok() {
-            let mut state = self.state.lock();
-            state.replaced = cbor::next(&mut bytes).ok();
-            state.confirmed_deletions = cbor::decode(bytes).unwrap_or_default();
-        }
+    pub(super) fn look(&self, here: &[u8]) -> Option<Stat> {
+        let (above, name) = split(here);
+        statat(self.folder(above, false).ok()?, name, AtFlags::SYMLINK_NOFOLLOW).ok()
     }
 
     /// Whether the job has worked on what a file contains, as when the job before has written it.
     fn is_known(&self, here: &[u8], found: &Stat) -> bool {
-        let state = self.state.lock();
-        let given = state.replaced.as_ref().and_then(|it| it.get(Bytes::new(here))).copied();
-        let own = state.own.get(here).and_then(|own| Some(own.kind.content()?.0));
-        let hashed = state.hashed.get(here).filter(|it| it.0 == Stamp::from(found)).map(|it| it.1);
-        drop(state);
-        if FileType::from_raw_mode(found.st_mode).is_symlink() {
-            let (above, name) = split(here);
-            let target =
-                self.folder(above, false).ok().and_then(|it| readlinkat(it, name, Vec::new()).ok());
-            return target.is_some_and(|it| given == Some(hash(it.as_bytes())));
-        }
-        let checkpointed = self.guard.as_ref().and_then(|it| it.checkpointed.get(Bytes::new(here)));
-        let open = || {
-            let (above, name) = split(here);
-            Some(open_file_below(&self.folder(above, false).ok()?, name, None).ok()?.0)
-        };
-        // SQLite changes the times of a database that it only reads in WAL mode.
-        let own = own.filter(|_| open().is_some_and(|file| is_database(&file)));
-        let known: Vec<_> = [given, own, checkpointed.copied()].into_iter().flatten().collect();
-        if known.is_empty() {
+        let replaced = self.state.lock().appendix.replaced.get(Bytes::new(here)).copied();
+        let first = self.guard.as_ref().and_then(|guard| guard.checkpointed.get(Bytes::new(here)));
+        let given: Vec<_> = replaced.into_iter().chain(first.copied()).collect();
+        let common = self.common(here);
+        if given.is_empty() && common.is_none() {
             return false;
         }
-        let content = hashed.unwrap_or_else(|| self.hash(&open()?).ok());
-        self.state.lock().hashed.insert(here.to_vec(), (Stamp::from(found), content));
-        content.is_some_and(|content| known.contains(&content))
+
+        let local = self.content(here, found);
+        local.is_some() && decide(local, &given, common) == Decision::Replace
+    }
+
+    /// Whether a later job has changed or deleted a result of this job.
+    pub(super) fn is_superseded(&self, here: &[u8]) -> bool {
+        self.guard.as_ref().is_some_and(|guard| guard.is_automatic)
+            && decide(None, &[], self.common(here)) == Decision::Skip
+    }
+
+    /// The last common content of a path. Without the index, the journal of this job decides.
+    fn common(&self, here: &[u8]) -> Option<(Option<FileHash>, Writer)> {
+        let Some((common, writer)) = self.indexed(here) else {
+            let (content, _) = content_of(&self.state.lock().own.get(here)?.kind)?;
+            return Some((Some(content), Writer::Same));
+        };
+        let has_missed_it = writer == Writer::Earlier && self.is_unsent(here);
+        (!has_missed_it).then(|| (common.content.map(|(content, _)| content), writer))
+    }
+
+    fn indexed(&self, here: &[u8]) -> Option<(Common, Writer)> {
+        let (index, job) = self.guard.as_ref()?.index.as_ref()?;
+        index.common(here, job)
+    }
+
+    /// Notes in the index what this machine and the job have at a path.
+    pub(super) fn set_common(
+        &self,
+        here: &[u8],
+        content: Option<(FileHash, u64)>,
+        stamp: Option<(u64, FileTime)>,
+    ) {
+        if let Some((index, job)) = self.guard.as_ref().and_then(|guard| guard.index.as_ref()) {
+            index.set_common(here, Common { content, stamp, job: job.clone(), is_outdated: false });
+        }
+    }
+
+    /// The hash of a file, or of the target of a link. Each version is read once.
+    pub(super) fn content(&self, here: &[u8], found: &Stat) -> Option<FileHash> {
+        let stamp = Stamp::from(found);
+        if let Some((common, _)) = self.indexed(here)
+            && common.stamp == Some(stamp.version())
+        {
+            return common.content.map(|(content, _)| content);
+        }
+        if let Some((_, content)) = self.state.lock().hashed.get(here).filter(|old| old.0 == stamp)
+        {
+            return *content;
+        }
+
+        let (above, name) = split(here);
+        let folder = self.folder(above, false).ok()?;
+        if FileType::from_raw_mode(found.st_mode).is_symlink() {
+            return Some(hash(readlinkat(folder, name, Vec::new()).ok()?.as_bytes()));
+        }
+        let content = self.hash(&open_file_below(&folder, name, None).ok()?.0).ok();
+        self.state.lock().hashed.insert(here.to_vec(), (stamp, content));
+        content
+    }
+
+    fn is_unsent(&self, here: &[u8]) -> bool {
+        self.guard.iter().flat_map(|guard| &*guard.unsent).any(|unsent| is_in_or_at(here, unsent))
     }
 
     fn protection_by_time(&self, here: &[u8], found: &Stat) -> Option<Kept> {
@@ -107,9 +152,7 @@ impl Destination {
             .is_some_and(|own| own.stamp == Stamp::from(found).version())
         {
             None
-        } else if guard.unsent.iter().any(|unsent| is_in_or_at(here, unsent))
-            || self.link_above(here).is_some()
-        {
+        } else if self.is_unsent(here) || self.link_above(here).is_some() {
             Some(Kept::Unsent)
         } else {
             (is_special(found) || Stamp::from(found).changed_at() >= guard.since)
@@ -120,8 +163,23 @@ impl Destination {
     /// Why an entry may not replace what has this path here, if so.
     pub(super) fn keeps(&self, here: &[u8], found: &Stat, entry: &Entry) -> Option<Kept> {
         let size = found.st_size.cast_unsigned();
-        let is_cut = self.interrupted.is_some_and(|it| it.has_cut(entry, size));
+        let is_cut = self.interrupted.is_some_and(|it| it.has_cut(entry, size))
+            || folder_of(here).is_some_and(|folder| self.state.lock().cut.contains(folder));
         self.protection(here, found).or_else(|| is_cut.then_some(Kept::Longer))
+    }
+
+    /// Finds the checkpoints in which a shard looks cut. The other files would be those of another
+    /// step.
+    pub(super) fn note_cut_shards(&self, manifest: &Manifest) {
+        let shards = manifest.entries.iter().filter(|entry| is_shard(&entry.path));
+        let folders = shards.filter_map(|entry| {
+            let interrupted = self.interrupted?;
+            let folder = folder_of(&entry.path)?;
+            let size = self.look(&entry.path)?.st_size.cast_unsigned();
+            interrupted.has_cut(entry, size).then(|| folder.to_vec())
+        });
+        let cut = folders.collect();
+        self.state.lock().cut = cut;
     }
 
     /// Whether an entry of a running job looks cut. Only the end of the job tells whether it is.
@@ -159,5 +217,13 @@ impl Destination {
             }
         }
         Some(free)
+    }
+}
+
+/// The hash and the size of a file, or of the target of a link.
+pub(super) fn content_of(kind: &Kind) -> Option<(FileHash, u64)> {
+    match kind {
+        Kind::Link(target) => Some((hash(target), target.len() as u64)),
+        other => other.content(),
     }
 }

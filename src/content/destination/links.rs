@@ -18,6 +18,7 @@ impl Destination {
             let to = match kind {
                 Kind::Link(to) => to,
                 Kind::File { .. } => continue,
+                Kind::Folder if self.is_superseded(path) => continue,
                 Kind::Folder => {
                     let path = self.local(path);
                     self.folder(&path, true).map_err(|error| explain(&path, &error))?;

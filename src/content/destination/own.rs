@@ -11,8 +11,9 @@ use rustix::fs::{AtFlags, FileType, chownat, statat, unlinkat};
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteBuf, Bytes};
 
-use super::{Destination, State, permissions, set_time};
-use crate::content::collect::{letters, may_be_needed};
+use super::{Destination, State, content_of, permissions, set_time};
+use crate::content::checkpoint::letters;
+use crate::content::collect::may_be_needed;
 use crate::content::sqlite::database_of;
 use crate::fs::stamp::FileTime;
 use crate::model::cbor;
@@ -67,10 +68,11 @@ impl Destination {
         Ok(())
     }
 
-    /// Whether an early transfer can skip this file without reading it.
-    pub(super) fn has_arrived_before(&self, path: &[u8], kind: &Kind) -> bool {
-        self.guard.as_ref().is_some_and(|guard| guard.is_early)
-            && self.state.lock().own.get(path).is_some_and(|own| own.kind == *kind)
+    /// Whether this pass has to look at an entry. An early transfer skips what has arrived before.
+    pub(super) fn is_due(&self, Entry { path, kind, .. }: &Entry) -> bool {
+        let has_arrived = self.guard.as_ref().is_some_and(|guard| guard.is_early)
+            && self.state.lock().own.get(path.as_slice()).is_some_and(|own| own.kind == *kind);
+        !has_arrived && !self.postponed.contains(path) && !self.is_superseded(path)
     }
 
     /// An entry is here already: with this name, or in a file that the job may not change.
@@ -102,6 +104,9 @@ impl Destination {
             // This sets only the time of the last change. So another job that has brought the file
             // does not remove it.
             let _ = chownat(folder, split(&here).1, None, None, AtFlags::SYMLINK_NOFOLLOW);
+            if name.is_some() || !self.state.lock().kept.contains_key(path) {
+                self.set_common(&here, content_of(&entry.kind), None);
+            }
         }
         Ok(())
     }
@@ -170,7 +175,7 @@ impl Destination {
     pub(crate) fn confirmed_deletions(&self, left_out: &[(ByteBuf, String)]) -> BTreeSet<Vec<u8>> {
         let state = self.state.lock();
         let counts = |path: &&ByteBuf| {
-            state.confirmed_deletions.contains(*path)
+            state.appendix.confirmed_deletions.contains(*path)
                 && state.latest.find(path).is_none()
                 && !may_be_needed(path, left_out)
         };
@@ -194,9 +199,15 @@ impl Destination {
     fn remove_each(&self, files: &BTreeSet<Vec<u8>>, manifest: &Manifest) {
         // What is in a folder comes before the folder.
         for here in files.iter().rev().filter(|_| self.guard.is_some()) {
+            if self.is_superseded(here) {
+                continue;
+            }
             // What cannot be removed stays, such as a folder with other files.
             let _ = self.remove(here, manifest);
             self.state.lock().set_own(here, None);
+            if self.look(here).is_none() {
+                self.set_common(here, None, None);
+            }
         }
     }
 
@@ -224,13 +235,8 @@ impl Destination {
         }
         // The job was given the folders of such a file, and names them if it has deleted them.
         let is_given_folder = FileType::from_raw_mode(found.st_mode).is_dir() && !self.is_own(path);
-        let was_given = is_given_folder
-            || self
-                .state
-                .lock()
-                .replaced
-                .as_ref()
-                .is_some_and(|it| it.contains_key(Bytes::new(path)));
+        let was_given =
+            is_given_folder || self.state.lock().appendix.replaced.contains_key(Bytes::new(path));
         while !was_given && !manifest.has_folder(above) && !self.selection.names(above) {
             (above, name) = split(above);
             unlinkat(self.folder(above, false)?, name, AtFlags::REMOVEDIR)?;

@@ -12,7 +12,7 @@ use crate::best_effort;
 use crate::clock;
 use crate::content::{begun, hash};
 use crate::fs::stamp::UNFINISHED;
-use crate::model::files::{Entry, join, split};
+use crate::model::files::{Entry, Manifest, join, split};
 
 /// Nobody completes a file of another job or copy that has not grown for so long.
 const ABANDONED_SECS: i64 = 24 * 60 * 60;
@@ -87,13 +87,16 @@ impl Destination {
     }
 
     /// Removes the claimed beginnings that no transfer is continuing. The others stay claimed.
-    pub(super) fn remove_begun(&self) {
+    pub(super) fn remove_begun(&self, manifest: &Manifest) {
         let mut paths = std::mem::take(&mut self.state.lock().begun);
         paths.retain(|path| {
             let (above, name) = split(path);
             let Ok(folder) = self.folder(above, false) else { return false };
             if let Some(_locked) = self.lock_begun(&folder, name, Duration::ZERO) {
                 best_effort::unlink(&folder, name);
+            }
+            if !manifest.has_folder(above) {
+                self.remove_if_empty_step(above);
             }
             exists(&folder, name)
         });

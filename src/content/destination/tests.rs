@@ -5,11 +5,14 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use super::*;
+use crate::content::FetchError;
 use crate::content::{Request, Serve, Source, hash};
+use crate::fs::lane::Lane;
 use crate::fs::stamp::file_time;
 use crate::model::cbor;
 use crate::model::stream::Frame;
 use crate::model::transfer::ToFetcher;
+use crate::model::transfer::ToSource;
 use crate::wire::stream::{StreamError, pipe, split as split_stream};
 
 struct Place {

@@ -12,6 +12,8 @@ use std::os::unix::fs::fchown;
 
 use rustix::fs::{Mode, OFlags, openat, renameat};
 use serde_bytes::Bytes;
+use sha1::{Digest as _, Sha1};
+use sha2::Sha256;
 
 use crate::best_effort;
 use crate::fs::below::{open_below, open_file_below};
@@ -93,7 +95,10 @@ fn unmarked(index: &[u8], hash: usize, is_edited: impl Fn(&[u8]) -> bool) -> Opt
     if new == body {
         return None;
     }
-    // Zeros say that the index has no checksum, as with git's `index.skipHash`.
-    new.resize(index.len(), 0);
+    if hash == Sha1::output_size() {
+        new.extend(Sha1::digest(&new));
+    } else {
+        new.extend(Sha256::digest(&new));
+    }
     Some(new)
 }

@@ -145,3 +145,27 @@ async fn an_outdated_beginning_makes_room_before_the_new_version_arrives() {
     assert_eq!(within(1, &serve, copy).await, None);
     assert!(!outdated.exists());
 }
+
+#[tokio::test]
+async fn a_cut_leaves_the_old_checkpoint_or_backup_whole_and_keeps_the_finished_shards() {
+    for is_backup in [false, true] {
+        let place = place();
+        let to = tempfile::tempdir().unwrap();
+        let (hash, serve) = files(&place.source, &[b"new", &content(3), &content(4), &content(9)]);
+        fs::write(to.path().join("000"), "old").unwrap();
+        let fetch = async |ends: &mut Ends| {
+            let guard = Guard { since: (i64::MAX, 0), is_backup, ..Guard::default() };
+            let top = File::open(&to).unwrap().into();
+            let destination = Destination::new(top, Selection::everything()).guard(guard);
+            destination.fetch(hash, ends, &serve.disk).await
+        };
+
+        assert_eq!(within(12, &serve, fetch).await, None);
+        assert_eq!(fs::read(to.path().join("000")).unwrap(), b"old");
+        assert!(!to.path().join("001").exists());
+
+        assert_eq!(within(99, &serve, fetch).await, Some(4));
+        assert_eq!(fs::read(to.path().join("000")).unwrap(), b"new");
+        assert_eq!(fs::read_dir(&to).unwrap().count(), 4);
+    }
+}

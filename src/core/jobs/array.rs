@@ -356,10 +356,16 @@ impl JobRecord {
             let super::JobState::Ended { outcome, place: Some(place), .. } = &self.state else {
                 return Some(Ok(Vec::new()));
             };
-            return Some(match outcome.is_lost() {
-                true => Err(Sentence::LostWithNode.with("")),
-                false => Ok(vec![Ran { task: self.task(), node: place.node, elements: 0..0 }]),
-            });
+            if outcome.is_lost() {
+                return Some(Err(Sentence::LostWithNode.with("")));
+            }
+            // A node of 0.3 takes these for runs of one element, of which the last one counts.
+            let mut tasks = Vec::new();
+            for (rank, node) in (0..).zip([place.node].into_iter().chain(self.other_nodes())) {
+                let task = super::task_of_rank(self.task(), rank);
+                tasks.insert(0, Ran { task, node, elements: 0..1 });
+            }
+            return Some(Ok(tasks));
         };
         let ran = |(first, count, number, attempt, node): &EndedBatch| {
             Some(Ran {

@@ -54,6 +54,7 @@ pub(crate) fn fate(
              after: _,
              has_foreign: _,
              stages: _,
+             lent: _,
              registry: _,
              nodes: _,
          }| { shared.first() },

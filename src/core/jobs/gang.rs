@@ -13,6 +13,8 @@ use crate::model::gang::{Gang, NODES_MAX, Rendezvous};
 use crate::model::id::JobId;
 use crate::model::task::{AttemptId, Outcome};
 use crate::model::time::WallTime;
+#[cfg(feature = "daemon")]
+use crate::model::{id::NodeId, task::TaskId};
 
 /// How far a job over several nodes is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -53,6 +55,12 @@ pub(super) struct MemberRecord {
 /// The id of the task with this rank, from 1.
 pub(super) fn member_id(job: JobId, rank: u32) -> JobId {
     batch_id(job, rank.into())
+}
+
+/// The task with this rank in the attempt of `first`.
+#[cfg(feature = "daemon")]
+pub(crate) fn task_of_rank(first: TaskId, rank: u32) -> TaskId {
+    if rank == 0 { first } else { TaskId { job: member_id(first.job, rank), ..first } }
 }
 
 impl JobSpec {
@@ -98,6 +106,16 @@ impl JobRecord {
             holders: self.holders.clone(),
             mandate: None,
             ..*self
+        })
+    }
+
+    /// The nodes on which the other tasks of a stored record have ended, by rank.
+    #[cfg(feature = "daemon")]
+    pub(super) fn other_nodes(&self) -> impl Iterator<Item = NodeId> {
+        let others = self.gang.iter().flat_map(|gang| &gang.others);
+        others.map_while(|other| match &other.state {
+            JobState::Ended { place, .. } => place.as_ref().map(|place| place.node),
+            _ => None,
         })
     }
 

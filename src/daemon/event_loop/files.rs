@@ -10,7 +10,7 @@ use crate::content;
 use crate::core::jobs::{JobRecord, JobState};
 use crate::core::policy::{Action, Principal, Rights};
 use crate::daemon::files::ToStage;
-use crate::daemon::home::carrying::{carry, carry_once};
+use crate::daemon::home::carrying::{Occasion, carry, carry_once};
 use crate::daemon::inbox::{Carrying, Which};
 use crate::model::compat::features::Feature;
 use crate::model::files::FileHash;
@@ -88,7 +88,9 @@ impl EventLoop {
     }
 
     pub(super) fn locate(&self, job: JobId) -> Option<Whereabouts> {
-        let own = self.node.jobs().find(job).and_then(JobRecord::whereabouts);
+        let gang = self.node.jobs().with_other_tasks(job);
+        let own = gang.as_ref().or_else(|| self.node.jobs().find(job));
+        let own = own.and_then(JobRecord::whereabouts);
         own.or_else(|| self.node.replicas().held_record(job)?.whereabouts())
     }
 
@@ -167,14 +169,14 @@ impl EventLoop {
 
     fn find_carrying(&self, task: TaskId) -> Option<Carrying> {
         let record = self.node.jobs().find(task.job).filter(|record| record.task() == task)?;
+        let first = record.spec.member().map_or(task.job, |(first, _)| first);
+        let record = self.node.jobs().find(first)?;
         let JobState::Running { place, .. } = &record.state else { return None };
         if record.copy_of.is_some() {
             return None;
         }
         let spec = record.spec.task.as_ref()?;
-        // Of several tasks, only those of the first.
-        let is_first = record.spec.member().is_none_or(|(_, rank)| rank == 0);
-        let carried = spec.carried.clone().filter(|_| is_first && !record.cancelled)?;
+        let carried = spec.carried.clone().filter(|_| !record.cancelled)?;
         let failures = record
             .earlier
             .iter()
@@ -183,13 +185,21 @@ impl EventLoop {
         let stored_with = self.node.jobs().stored_with(task.job);
         let holders = self.node.replicas().holders(stored_with).into_iter().flat_map(Holders::all);
         let holders = holders.filter(|node| *node != self.node.id()).collect();
+        let others = self.node.jobs().other_tasks(first).map(|other| match &other.state {
+            JobState::Running { place, .. } | JobState::Ended { place: Some(place), .. } => {
+                Some(place.node)
+            }
+            JobState::Starting { grant } => Some(grant.node),
+            _ => None,
+        });
         Some(Carrying {
-            node: place.node,
+            first: record.task(),
+            nodes: [Some(place.node)].into_iter().chain(others).collect::<Option<_>>()?,
+            failure: record.gang.as_ref().and_then(|gang| Some(gang.failure.clone()?.1)),
             secret: record.spec.task_secret(),
             carried,
             files: spec.files.as_ref()?.manifest,
             is_preemptible: record.spec.is_preemptible(),
-            has_others: record.spec.gang.is_some(),
             has_retries: failures < record.spec.start.retries as usize
                 || record.spec.gang.is_some() && record.spec.leaves_lost_nodes(),
             restarts_by_itself: record.spec.start.retries > 0
@@ -206,7 +216,7 @@ impl EventLoop {
         let Some(record) = self.node.jobs().find(job) else { return };
         let task = record.task();
         let may_move = record.spec.leaves_lost_nodes() || record.spec.is_preemptible();
-        let is_carried = may_move && self.find_carrying(task).is_some();
+        let is_carried = may_move && self.find_carrying(task).is_some_and(|all| all.first == task);
         if is_carried && self.carried.insert(job, task) != Some(task) {
             spawn::task(carry(self.streams.clone(), self.inbox.clone(), task));
         }
@@ -218,7 +228,7 @@ impl EventLoop {
         let streams = self.streams.clone();
         let inbox = self.inbox.clone();
         spawn::task(async move {
-            let _ = carry_once(&streams, &inbox, task, false).await;
+            let _ = carry_once(&streams, &inbox, task, Occasion::Backup { only_here: false }).await;
             drop(done);
         });
     }

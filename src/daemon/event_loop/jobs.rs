@@ -426,7 +426,9 @@ fn lacks(report: Option<&Report>, is_batch: bool, command: &TaskSpec) -> Option<
     let options = command.options();
     let data = || command.data.iter();
     let names_offer = options.serves.as_ref().is_some_and(ServiceSpec::names_offer);
+    let borrows = options.verified_plan().is_some_and(|plan| !plan.value().inputs.lent.is_empty());
     let needs = [
+        (borrows, Feature::LentResults, "checkpoints from other nodes"),
         (is_batch, Feature::Arrays, "arrays"),
         (options.whole_array.is_some(), Feature::PartialArrays, "reruns of a part of an array"),
         (command.files.is_some(), Feature::Files, "the files of jobs"),

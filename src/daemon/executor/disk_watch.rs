@@ -174,7 +174,7 @@ impl DiskGuard {
         let of_tasks: u64 = self.files.kept(counts).iter().map(|(_, kept)| kept.bytes).sum();
         let holds_room = |it: &UserFolder| {
             let stored = it.stored();
-            !stored.is_in_use && may_remove(stored, Cause::Shortage).is_none()
+            !stored.is_in_use && !may_remove(stored, Cause::Shortage)
         };
         let own = self.files.user_folders().filter(|it| it.user == user);
         let shared = own.filter(|it| it.kind == StoredKind::SharedPath).filter(holds_room);

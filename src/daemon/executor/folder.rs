@@ -1,30 +1,28 @@
 //! Lets users read and change the files in the folder of a task, also after its end. They come
 //! through the home of the job, which proves that it is.
 
+mod results;
+
 use std::io;
 
-use bytesize::ByteSize;
 use rustix::fs::{AtFlags, Dir, FileType, Stat, statat};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
+use self::results::prepare;
 use super::Caller;
 use super::kept::unnamed_files;
 use super::local_tasks::LocalTask;
 use super::{Executor, FIRST_MESSAGE_WITHIN, Served, edits};
 use crate::clock;
-use crate::content::edits::note_returned;
-use crate::content::{
-    self, Checksums, CollectError, Destination, Request, Selection, Serve, Source, Writers,
-    while_wanted,
-};
+use crate::content::{self, Destination, Request, Selection, Serve, while_wanted};
 use crate::core::policy::files::speaks_for;
 use crate::daemon::files::{FolderLanes, ToStage};
 use crate::fs::below::open_below;
 use crate::fs::lane::Lane;
 use crate::model::compat::folder_id::FolderId;
 use crate::model::edits::EditRequest;
-use crate::model::files::{FileHash, Manifest, split};
+use crate::model::files::{FileHash, split};
 use crate::model::folder::{
     FolderOf, FromFolder, LISTED_MAX, Listed, ListedKind, ToFolder, resolve,
 };
@@ -36,14 +34,11 @@ use crate::model::task::Outcome;
 use crate::model::text::printable_bytes;
 use crate::model::time::{Duration, WallTime};
 use crate::model::transfer::ToSource;
-use crate::runtime::{Copies, Keeping, WorkFolder};
+use crate::runtime::{Keeping, WorkFolder};
 use crate::wire::stream::{Ends, StreamError, TaskStream, Writer, split as split_stream};
 
 /// How often a client hears how much is left to read. It gives up after a minute of silence.
 const TELL_EVERY: Duration = Duration::from_secs(5);
-
-/// Why a file is not sent that differs from its checksum.
-const DAMAGED: &str = "it is damaged on the disk of its node";
 
 /// Why a request is refused, for the user.
 type Refused = String;
@@ -282,110 +277,8 @@ async fn take_files(
     Ok(Ok(None))
 }
 
-/// Who may have left a file of a task incomplete. A user who names files with `gpuvine cp` gets
-/// them in more cases than one who waits for results. Blocks.
-fn writers(ended: Option<&Outcome>, folder: &WorkFolder, wanted: &Wanted) -> Writers {
-    match ended {
-        None => Writers::Running { takes_idle: !wanted.changed },
-        Some(Outcome::Lost { .. }) if wanted.changed && !folder.is_saved() => {
-            Writers::Lost { last_output: folder.last_output() }
-        }
-        Some(_) => Writers::None,
-    }
-}
-
-/// Finds and reads the files that are wanted, if the task has `ended` like this. Blocks.
-fn prepare(
-    (folder, ended): (Option<WorkFolder>, Option<Outcome>),
-    (wanted, reader): (&Wanted, Reader),
-    selection: &Selection,
-    go_on: impl FnMut(u64) -> bool,
-    disk: Lane,
-) -> Result<(FromFolder, Option<Serve>), Refused> {
-    let nothing = || Ok((FromFolder::Found { manifest: None, left_out: Vec::new() }, None));
-    let Some(mut folder) = folder else { return nothing() };
-    let path = resolve(&folder.start, &wanted.folder).ok_or_else(|| outside(&wanted.folder))?;
-    let top = match folder.top.below(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return nothing(),
-        top => top.map_err(|error| format!("`{}`: {error}", printable_bytes(&path)))?,
-    };
-    // Only a backup asks for the whole folder of a shared path, with the unchanged files.
-    let is_backup =
-        reader == Reader::OfShared && !wanted.changed && path.is_empty() && wanted.patterns == [""];
-    let writers = match is_backup {
-        true => Writers::Running { takes_idle: false },
-        false => writers(ended.as_ref(), &folder, wanted),
-    };
-    // An edit that is not in the list would be taken for a result.
-    let no_edits = folder.copies.as_ref().and_then(|_| Copies::pause_edits(&folder.path));
-    if no_edits.is_some() {
-        folder.copies = Copies::load(&folder.path).map_err(|error| error.to_string())?;
-    }
-    // A lost task may have been between deleting a file and writing it again.
-    let tells_removed =
-        wanted.changed && path.is_empty() && !matches!(writers, Writers::Lost { .. });
-    let removed = tells_removed.then(|| folder.removed(|path| selection.takes(path)));
-    let mut removed = removed.transpose().map_err(|error| error.to_string())?.unwrap_or_default();
-    if tells_removed && (reader != Reader::OfTask || ended == Some(Outcome::Exited { code: 0 })) {
-        removed.extend(folder.withdrawn().filter(|path| selection.takes(path)));
-    }
-    let checksums = ended.as_ref().map(|_| Checksums::of(&folder));
-    let mut source = Source {
-        top,
-        owner: folder.owner.map(|(user, _)| user),
-        follows: true,
-        unchanged: folder.copies.take_if(|_| wanted.changed).map(|copies| (copies, path.clone())),
-        writers,
-    };
-    let explain = |error: CollectError| error.to_string();
-    let mut found = source.find(selection).map_err(explain)?;
-    drop(no_edits);
-    if found.bytes > wanted.bytes_max {
-        let [all, disk] = [found.bytes, wanted.bytes_max].map(|it| ByteSize(it).display().si());
-        return Err(format!("the files have {all}, but the disk for them has only {disk}"));
-    }
-    found.add_removed(removed, selection);
-    if let Some(checksums) = checksums.as_ref().filter(|_| reader == Reader::NextJob) {
-        // The node of that job compares what it gets with these.
-        found.known = checksums.known();
-    }
-    let mut manifest = match is_backup {
-        true => source.read_backup(&mut found, selection, go_on).map_err(explain)?,
-        false => source.read(&mut found, go_on).map_err(explain)?,
-    };
-    let damaged = checksums.map(|it| it.damaged(&path, &found.plain_files())).unwrap_or_default();
-    if !damaged.is_empty() {
-        damaged.iter().for_each(|path| found.leave_out(path, DAMAGED));
-        manifest = found.manifest().map_err(|error| error.to_string())?;
-    }
-    let left_out = found.left_out();
-    if manifest.entries.is_empty() && manifest.removed.is_empty() {
-        return Ok((FromFolder::Found { manifest: None, left_out }, None));
-    }
-    if is_backup || wanted.changed && path.is_empty() {
-        if let Some((copies, _)) = source.unchanged.take() {
-            folder.copies = Some(copies);
-        }
-        found.replaced = Some(folder.replaced(&manifest));
-        found.confirmed_deletions = folder.confirmed_deletions();
-        if ended.is_none() {
-            note_early_results(&folder, &manifest, reader);
-        }
-    }
-    let (hash, serve) = source.serve(found, manifest, disk);
-    Ok((FromFolder::Found { manifest: Some(hash), left_out }, Some(serve)))
-}
-
-/// Remembers results that are sent before the end of their task. Blocks.
-fn note_early_results(folder: &WorkFolder, results: &Manifest, reader: Reader) {
-    folder.note_served(results);
-    if reader == Reader::OfTask {
-        note_returned(&folder.path, results);
-    }
-}
-
 /// Waits for `work`, and tells the client how many bytes are left to read.
-async fn telling<T>(
+pub(in crate::daemon) async fn telling<T>(
     writer: &mut Writer,
     left: &watch::Receiver<u64>,
     work: impl Future<Output = io::Result<T>>,

@@ -1,23 +1,27 @@
 //! Gets the results of the jobs before a task, from the nodes on which those have run.
 
-use std::collections::BTreeSet;
+mod lent;
+
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-use futures::{StreamExt as _, stream};
+use futures::{FutureExt as _, StreamExt as _, stream};
 use tokio::time::timeout;
 
 use super::starting::Starting;
 use super::{Caller, Executor};
-use crate::content::{self, Clash, FetchError, Merge, found};
+use crate::content::ranks::{JobPhase, Joined};
+use crate::content::{self, Clash, FetchError, Merge, Selection, Store, found};
 use crate::core::node::Input;
 use crate::core::node::snapshot::Snapshot;
 use crate::core::policy::Rights;
 use crate::core::policy::files::speaks_for;
-use crate::daemon::files::{Inputs, ToStage, Wanted};
+use crate::daemon::files::{Inputs, ToStage, Wanted, tell_progress};
 use crate::daemon::inbox::Request;
+use crate::model::compat::folder_id::FolderId;
 use crate::model::compat::reasons::Omission;
 use crate::model::compat::sentences::Sentence;
-use crate::model::files::{Entry, Kind, Manifest, is_in_or_at};
+use crate::model::files::{Entry, FileHash, Kind, Manifest, is_in_or_at};
 use crate::model::grant::Refusal;
 use crate::model::id::{JobId, NodeId};
 use crate::model::pipeline::{Plan, Ran, Stage, Whereabouts};
@@ -42,6 +46,18 @@ enum Missing {
     Gone(String),
     /// The stage has ended in a way that leaves none.
     None(String),
+}
+
+impl Missing {
+    fn after(error: &FetchError, nodes: &str) -> Self {
+        match error {
+            FetchError::Changed(_, path) => Self::Gone(format!("{path} is damaged on {nodes}")),
+            FetchError::Refused(_) | FetchError::Manifest(_) | FetchError::Unwanted(_) => {
+                Self::Gone(format!("{nodes}: {error}"))
+            }
+            _ => Self::Away(error.to_string()),
+        }
+    }
 }
 
 /// The results for one job, while they are collected.
@@ -175,9 +191,15 @@ impl<'a> Inheriting<'a> {
         for clash in std::mem::take(&mut self.merge.clashes) {
             self.on_clash(clash)?;
         }
+        let backed_up = self.add_lent().await?;
         self.notices.truncate(NOTICES_MAX);
         let shared = self.plan.value().inputs.shared.clone();
-        Ok(Inputs { inherited: self.merge.finish().into(), notices: self.notices, shared })
+        Ok(Inputs {
+            inherited: self.merge.finish().into(),
+            notices: self.notices,
+            shared,
+            backed_up,
+        })
     }
 
     /// Refuses the job, unless nobody has named the file: most jobs also write logs and caches.
@@ -241,26 +263,82 @@ impl<'a> Inheriting<'a> {
                 _ => Missing::Gone(why),
             })?,
         };
-        for ran in tasks.into_iter().rev() {
+        // The tasks of a job on several nodes have worked as in one folder.
+        let has_ranks = tasks.last().is_some_and(|last| last.task.job == stage.id);
+        for ranks in tasks.rchunks(if has_ranks { tasks.len() } else { 1 }) {
+            let nodes = self.announce(ranks, &name_of(stage))?;
+            match self.add_task(position, ranks).await {
+                Err(error @ FetchError::Changed(..)) if stage.shared.is_some() => {
+                    return Err(Missing::Away(error.to_string()));
+                }
+                added => added.map_err(|error| Missing::after(&error, &nodes))?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Tells the user from which nodes results come, and returns their names.
+    fn announce(&self, ranks: &[Ran], job: &str) -> Result<String, Missing> {
+        for ran in ranks {
             let node = self.mesh.name(ran.node);
             if self.executor.members.all_expelled().contains(&ran.node) {
                 return Err(Missing::Gone(format!("{node} was expelled from the mesh")));
             }
-            if !self.mesh.nodes.get(&ran.node).is_some_and(|it| it.state.is_alive()) {
+            if !self.mesh.nodes.get(&ran.node).is_some_and(|node| node.state.is_alive()) {
                 return Err(Missing::Away(format!("{node} is not up")));
             }
-            self.starting.tell(format!("getting the results of {} from {node}", name_of(stage)));
-            self.add_task(position, ran).await.map_err(|error| match error {
-                FetchError::Changed(_, path) if stage.shared.is_none() => {
-                    Missing::Gone(format!("{path} is damaged on {node}"))
-                }
-                FetchError::Refused(_) | FetchError::Manifest(_) | FetchError::Unwanted(_) => {
-                    Missing::Gone(format!("{node}: {error}"))
-                }
-                _ => Missing::Away(error.to_string()),
-            })?;
         }
-        Ok(())
+        let nodes = self.names(ranks);
+        self.starting.tell(format!("getting the results of {job} from {nodes}"));
+        Ok(nodes)
+    }
+
+    fn names(&self, ranks: &[Ran]) -> String {
+        crate::api::messages::list(ranks.iter().rev().map(|ran| self.mesh.name(ran.node)))
+    }
+
+    /// Asks for the results of the tasks of one attempt. The task with rank 0 is the last.
+    async fn ask(&self, ranks: &[Ran], phase: JobPhase) -> Result<Ends, FetchError> {
+        let ask = |rank: usize| {
+            let Ran { task, node, .. } = ranks[ranks.len() - 1 - rank];
+            let asked = ToStage::Results(self.plan.clone(), task);
+            async move { self.executor.ask_stage(node, &asked).await }.boxed()
+        };
+        if ranks.len() == 1 {
+            return ask(0).await;
+        }
+
+        let joined = Joined::list(ranks.len(), &ask, phase).await?;
+        // With 0.3, only the first node knows which files are results.
+        if !joined.has_reports() {
+            return ask(0).await;
+        }
+        match joined.missing_part() {
+            Some(why) => Err(FetchError::Refused(why.to_owned())),
+            None => Ok(joined.into_stream(Selection::everything())),
+        }
+    }
+
+    /// Gets the needed contents of their results, and tells the user how far that is.
+    async fn fetch(
+        &mut self,
+        needed: (Arc<Manifest>, HashSet<FileHash>),
+        ranks: &[Ran],
+        store: &Store,
+        ends: &mut Ends,
+    ) -> Result<(), FetchError> {
+        let launcher = &self.executor.launcher;
+        let here = ranks.iter().find(|ran| {
+            ran.node == launcher.me && matches!(FolderId::read(ran.task), FolderId::Task(_))
+        });
+        let here = here.map(|ran| launcher.files.folder(ran.task));
+
+        let nodes = self.names(ranks);
+        let tell = tell_progress(self.merge.left.subscribe(), &nodes, self.starting);
+        tokio::select! {
+            fetched = self.merge.fetch(needed, here, store, ends) => fetched,
+            never = tell => match never {},
+        }
     }
 
     /// Asks the nodes that may have a job's record. Other members could name any files.
@@ -294,11 +372,11 @@ impl<'a> Inheriting<'a> {
         Err(Missing::Away("no node that is up knows where it has run".into()))
     }
 
-    async fn add_task(&mut self, position: usize, ran: Ran) -> Result<(), FetchError> {
+    async fn add_task(&mut self, position: usize, ranks: &[Ran]) -> Result<(), FetchError> {
         let (launcher, stages) = (&self.executor.launcher, self.stages());
         let stage = &stages[position];
-        let asked = ToStage::Results(self.plan.clone(), ran.task);
-        let mut ends = self.executor.ask_stage(ran.node, &asked).await?;
+        let Some(ran) = ranks.last().cloned() else { return Ok(()) };
+        let mut ends = self.ask(ranks, JobPhase::Succeeded).await?;
         let (manifest, left_out) = found(&mut ends.0).await?;
         for (path, why) in left_out.iter().filter(|(_, why)| Omission::parse(why) != Omission::Link)
         {
@@ -330,11 +408,9 @@ impl<'a> Inheriting<'a> {
         let needed = self.merge.add(self.sources.len(), &results, counts, |source| {
             source == self.sources.len() || gives_way(source)
         });
-        let is_here = ran.node == launcher.me && stage.shared.is_none();
-        let here = is_here.then(|| launcher.files.folder(ran.task));
         self.sources.push((position, ran));
         let fetched =
-            self.merge.fetch((Arc::clone(&results), needed.clone()), here, &store, &mut ends).await;
+            self.fetch((Arc::clone(&results), needed.clone()), ranks, &store, &mut ends).await;
         if fetched.is_err() {
             // The job may start without this stage, but not with contents that are missing.
             let lacks = |kind: &Kind| kind.content().is_some_and(|it| needed.contains(&it.0));

@@ -148,12 +148,18 @@ impl Launcher {
         }
         let items = jobs.values().filter_map(|tasks| Some((self.item(tasks, user)?, &tasks[..])));
         let mut items: Vec<_> = items.collect();
-        for folder in self.files.user_folders().filter(|_| !query.brief) {
+        for folder in self.files.user_folders() {
+            let deadline = self.extra.keep_undelivered_for;
+            let expires = deadline.and_then(|time| folder.expires_after(time, clock::wall()));
+            if query.brief && expires.is_none() {
+                continue;
+            }
             let is_meant = |job: &String| folder.shared.is_some_and(|id| id.is_meant_by(job));
             if is_of(owner_of(&folder.user), &folder.user)
                 && query.job.as_ref().is_none_or(is_meant)
             {
-                let item = folder_item(&folder, user);
+                let expires = expires.map(|at| at.to_string());
+                let item = DiskItem { expires, ..folder_item(&folder, user) };
                 items.extend((item.bytes > 0).then_some((item, &[][..])));
             }
         }
@@ -265,7 +271,7 @@ impl Launcher {
             let tasks: (Vec<Removal>, Vec<Found>) =
                 found.into_iter().filter_map(with_removal).unzip();
             let named = files.user_folders().filter(|it| ids.contains(&id_of(it)));
-            let folders = named.filter(|it| may_remove(it.stored(), cause).is_some());
+            let folders = named.filter(|it| may_remove(it.stored(), cause));
             Ok((tasks, folders.collect::<Vec<_>>()))
         };
         let ((removals, found), folders) = self.files.surveys.run(look).await?;

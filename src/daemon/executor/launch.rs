@@ -252,7 +252,7 @@ impl Launcher {
             account: user.account.as_ref(),
             variables: &user.variables,
         };
-        let given = self.give_files(&wanted, &executor, starting).await;
+        let given = self.give_files(&wanted, offer.team.as_ref(), &executor, starting).await;
         let files::Given { project, data, live, mut notices } =
             given.map_err(StartError::Refused)?;
         notices.extend(notice);

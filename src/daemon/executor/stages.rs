@@ -108,7 +108,7 @@ impl Executor {
         };
         let inputs = &plan.value().inputs;
         let allows =
-            |id: JobId, whose: &str| whose == user && inputs.stages.iter().any(|it| it.id == id);
+            |id: JobId, whose: &str| whose == user && inputs.sources().any(|source| source == id);
         let unknown = || Ok(Err("that node has no such files of this user".into()));
         if let FolderId::SharedPath(id) = FolderId::read(task) {
             let Some((live, folder)) = self.launcher.files.shared_path_files(id).await? else {

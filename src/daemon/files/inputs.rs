@@ -33,6 +33,8 @@ pub(crate) struct Inputs {
     /// What the user has to know about them.
     pub(crate) notices: Vec<String>,
     pub(crate) shared: Vec<SharedPath>,
+    /// The lent files of a job that must be able to continue without their node.
+    pub(crate) backed_up: Vec<Vec<u8>>,
 }
 
 pub(super) type Remembered = Arc<Mutex<HashMap<FileHash, Inputs>>>;

@@ -8,20 +8,21 @@ use std::sync::Arc;
 
 use tokio::time::timeout;
 
+use super::tasks::Tasks;
 use crate::clock;
-use crate::content::{self, Fetch, FetchError, Latest, Selection, Store, ask};
+use crate::content::ranks::JobPhase;
+use crate::content::{Fetch, FetchError, Latest, Selection, Store, found};
 use crate::core::jobs::Input;
 use crate::daemon::inbox::{Carrying, Inbox, Request};
 use crate::daemon::streams::Streams;
 use crate::model::backoff::Backoff;
 use crate::model::exit_status::ExitStatus;
-use crate::model::files::{FileHash, Manifest};
+use crate::model::files::{FileHash, Manifest, is_in_or_at};
 use crate::model::folder::FolderOf;
 use crate::model::results::Wanted;
 use crate::model::task::{Outcome, TaskId};
 use crate::model::time::Duration;
-use crate::model::transfer::ToSource;
-use crate::wire::stream::{StreamError, split};
+use crate::wire::stream::Ends;
 
 /// When to get results again.
 const GET_AGAIN: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(60));
@@ -48,7 +49,14 @@ pub(crate) async fn carry(streams: Streams, inbox: Inbox, task: TaskId) {
     let mut alone = 0;
     for tries in 0.. {
         let asked = clock::now();
-        match carry_once(&streams, &inbox, task, alone + 1 >= ALONE_MAX).await {
+        match carry_once(
+            &streams,
+            &inbox,
+            task,
+            Occasion::Backup { only_here: alone + 1 >= ALONE_MAX },
+        )
+        .await
+        {
             Ok(Round::Over) => return,
             Ok(Round::Done) => alone = 0,
             Ok(Round::OnlyHere) => alone += 1,
@@ -66,18 +74,29 @@ pub(crate) async fn carry_last(streams: &Streams, inbox: &Inbox, task: TaskId, o
     let now = inbox.ask(|reply| Request::Carrying { task, reply }).await.flatten();
     let Some(now) = now else { return };
     // Of several tasks, another one may have given way, and this one then saves and exits with 0.
-    let continues = outcome.has_requeue() || now.is_preemptible && now.has_others;
+    let has_others = now.nodes.len() > 1;
+    let outcome =
+        if outcome.has_requeue() { outcome } else { now.failure.as_ref().unwrap_or(outcome) };
+    let continues = outcome.has_requeue() || now.is_preemptible && has_others;
     let is_fault_of_node = match outcome {
         Outcome::Batch { ended } => ended.last().is_some_and(|it| it.status == ExitStatus::Lost),
         _ => outcome.is_fault_of_node(),
     };
     let may_start_again = now.has_retries || now.restarts_by_itself && is_fault_of_node;
-    let is_retried = outcome.exit_code() != 0 && may_start_again;
+    let is_retried = (outcome.exit_code() != 0 || has_others) && may_start_again;
     if !continues && !is_retried {
         return;
     }
+
+    let phase = match outcome.exit_code() {
+        _ if outcome.has_requeue() => JobPhase::Stopped,
+        0 => JobPhase::Succeeded,
+        _ => JobPhase::Failed,
+    };
     for tries in 0..if outcome.has_requeue() { PATIENT_TRIES } else { LAST_TRIES } {
-        let Err(error) = carry_once(streams, inbox, task, true).await else { return };
+        let Err(error) = carry_once(streams, inbox, task, Occasion::End(phase)).await else {
+            return;
+        };
         tracing::warn!(%task, %error, "cannot get the last results of a task");
         if outcome.has_requeue() {
             clock::sleep_until(Some(clock::now() + GET_AGAIN.wait(tries))).await;
@@ -100,21 +119,34 @@ pub(crate) enum Round {
     OnlyHere,
 }
 
-/// Gets the results of a task and records them. If no other node can store them, that happens only
-/// if they may be `only_here`: a new home starts the job with what the record names.
+/// Why results are asked for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Occasion {
+    /// The job is running. A new home starts it with what its record names, so the results are
+    /// recorded only if another node stores them too, or if they may be `only_here`.
+    Backup { only_here: bool },
+    /// One of its tasks has ended.
+    End(JobPhase),
+}
+
+/// Gets the results of a task and of the other tasks of its attempt, and records them.
 pub(crate) async fn carry_once(
     streams: &Streams,
     inbox: &Inbox,
     task: TaskId,
-    only_here: bool,
+    occasion: Occasion,
 ) -> Result<Round, FetchError> {
+    let only_here = occasion != Occasion::Backup { only_here: false };
+    let carrying = inbox.ask(|reply| Request::Carrying { task, reply }).await.flatten();
+    let Some(Carrying { first: task, .. }) = carrying else { return Ok(Round::Over) };
+
     // One after the other, so that older results never follow newer ones.
     let files = &streams.executor.launcher.job_files;
     let _place = files.preparing.part(&format!("results of {task}"), 1).take().await;
     let Some(Some(now)) = inbox.ask(|reply| Request::Carrying { task, reply }).await else {
         return Ok(Round::Over);
     };
-    let Some(manifest) = get(streams, task, &now).await? else { return Ok(Round::Done) };
+    let Some(manifest) = get(streams, &now, occasion).await? else { return Ok(Round::Done) };
     let is_safe = is_stored_elsewhere(streams, &now, manifest).await;
     if is_safe || only_here {
         inbox.job(Input::Carried { task, manifest }).await;
@@ -138,22 +170,26 @@ async fn is_stored_elsewhere(
 /// Gets the present results of a task. `None` if there are no new ones.
 async fn get(
     streams: &Streams,
-    task: TaskId,
     now: &Carrying,
+    occasion: Occasion,
 ) -> Result<Option<FileHash>, FetchError> {
-    let Carrying { node, secret, carried, files, .. } = now;
+    let Carrying { nodes, carried, files, .. } = now;
     let all = &streams.executor.launcher.job_files.store;
-    let store = all.of_node(*node).await?;
-    let stream = streams.open_files(*node).await.map_err(io::Error::other);
-    let mut ends = split(content::stream(stream.map_err(StreamError::from)?));
-    let folder = FolderOf { task, secret: *secret, element: None };
-    ends.1.message(&ToSource::InTask(folder)).await?;
+    let store = match nodes[..] {
+        [node] => all.of_node(node).await?,
+        // No node may name a content that another node has sent by itself.
+        _ => {
+            all.of_results(&nodes.iter().map(ToString::to_string).collect::<String>(), streams.me)
+                .await?
+        }
+    };
     let wanted = Wanted { bytes_max: store.disk_size().await?, ..carried.wanted.clone() };
     let transfer = async {
-        let (manifest, left_out) = ask(&wanted, &mut ends).await?;
+        let Some(mut ends) = ask(streams, now, &wanted, occasion).await? else { return Ok(None) };
+        let (manifest, left_out) = found(&mut ends.0).await?;
         if let Some(manifest) = manifest {
             let mut fetch = Fetch::new(store.clone(), manifest);
-            fetch.wants_changes = *node != streams.me;
+            fetch.wants_changes = nodes[..] != [streams.me];
             fetch.run(&mut ends).await?;
         }
         Ok::<_, FetchError>(manifest.map(|manifest| (manifest, left_out)))
@@ -167,10 +203,52 @@ async fn get(
         Some(latest) => all.read(latest).await?.unwrap_or_default(),
         None => Arc::default(),
     };
-    let given = all.read(*files).await?.unwrap_or_default();
+    let sent = all.read(*files).await?.unwrap_or_default();
+    let given = store.given_of(hash).await?.unwrap_or_else(|| Arc::clone(&sent));
+    // With a backup, the next attempt does not wait for the nodes that have lent it files.
+    let is_first = carried.latest.is_none() && matches!(occasion, Occasion::Backup { .. });
+    let mut lent = given.entries.iter().filter(|entry| sent.find(&entry.path).is_none());
+    if is_first && lent.any(|entry| left_out.iter().any(|(path, _)| is_in_or_at(&entry.path, path)))
+    {
+        return Ok(None);
+    }
+
     let merged = Latest { manifest: &manifest, left_out: &left_out };
     let merged = all.add_merged(merged.merge(&before, &given), hash).await?;
     Ok(Some(merged).filter(|merged| carried.latest != Some(*merged)))
+}
+
+/// Asks for the results. `None` if they are not needed, or if the end of another task brings them.
+async fn ask(
+    streams: &Streams,
+    Carrying { first, nodes, secret, .. }: &Carrying,
+    wanted: &Wanted,
+    occasion: Occasion,
+) -> Result<Option<Ends>, FetchError> {
+    let first = FolderOf { task: *first, secret: *secret, element: None };
+    let tasks = Tasks { streams, first, nodes };
+    if nodes.len() == 1 {
+        return tasks.ask(0, wanted).await.map(Some);
+    }
+
+    let phase = match occasion {
+        Occasion::Backup { .. } => JobPhase::Running,
+        Occasion::End(phase) => phase,
+    };
+    let joined = tasks.join(wanted, phase).await?;
+    let is_due = match phase {
+        JobPhase::Running => true,
+        JobPhase::Stopped | JobPhase::Failed => joined.has_ended(),
+        JobPhase::Succeeded => joined.has_ended() && joined.has_failed_task(),
+    };
+    // After a failure, a missing node is usually its cause, and will not come back soon.
+    if let Some(why) = joined.missing_part()
+        && phase != JobPhase::Failed
+    {
+        return Err(FetchError::Refused(why.to_owned()));
+    }
+    let selection = Selection::new(&wanted.patterns).map_err(io::Error::other)?;
+    Ok(is_due.then(|| joined.into_stream(selection)))
 }
 
 /// Refuses what is not a result. The next node would run code that this one has sent.
@@ -201,7 +279,7 @@ mod tests {
             let kind = Kind::Link(b"x".to_vec().into());
             let manifest = Manifest::from(vec![Entry::new(path, kind)]);
             let bytes = cbor::encode(&manifest);
-            let hash = content::hash(&bytes);
+            let hash = crate::content::hash(&bytes);
             std::fs::write(root.path().join("manifests").join(hash.to_string()), bytes).unwrap();
             assert_eq!(check(&store, hash, &wanted).await.is_ok(), is_result, "{path}");
         }

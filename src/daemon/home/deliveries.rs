@@ -62,6 +62,9 @@ const UMASK: &str = "umask";
 /// The same for the job's [`Pipeline`], as JSON.
 const PIPELINE: &str = "pipeline";
 
+/// The same for the path of the index of the job's project.
+const INDEX: &str = "index";
+
 /// Most bytes that are read of what the program says.
 const TOLD_MAX: u64 = 4096;
 
@@ -128,12 +131,13 @@ impl Deliveries {
         job: JobId,
         uid: Option<u32>,
         results: Results,
-        Details { umask, pipeline, .. }: Details,
+        Details { umask, pipeline, result_index, .. }: Details,
     ) -> Result<(), ApiError> {
         let uid = AsUser::check(uid)?;
         let umask = umask.map(|umask| (UMASK, umask.to_string()));
         let pipeline = pipeline.map(|it| (PIPELINE, serde_json::json!(it).to_string()));
-        for (extension, text) in umask.into_iter().chain(pipeline) {
+        let index = result_index.map(|path| (INDEX, path.into_string()));
+        for (extension, text) in umask.into_iter().chain(pipeline).chain(index) {
             let file = self.journal(job).with_extension(extension);
             let store = move || atomic_file::replace(&file, text.as_bytes());
             Lane::new(1).run(store).await.map_err(|it| Code::NotStored.error(it.to_string()))?;
@@ -229,7 +233,7 @@ impl Deliveries {
             delivery.results = Results::default();
             let delivery = delivery.clone();
             // Not earlier: the next daemon would need it.
-            let files = ["", UMASK, PIPELINE].map(|it| self.journal(job).with_extension(it));
+            let files = ["", UMASK, PIPELINE, INDEX].map(|it| self.journal(job).with_extension(it));
             self.write(job, Some(delivery), Some(move || _ = files.map(std::fs::remove_file)));
         }
     }
@@ -376,9 +380,11 @@ impl Deliveries {
         program.arg("--journal").arg(self.journal(job)).args(is_early.then_some("--early"));
         program.arg("--pipeline").arg(self.journal(job).with_extension(PIPELINE));
         program.stdout(Stdio::piped()).kill_on_drop(true);
-        let file = self.journal(job).with_extension(UMASK);
-        let umask = Lane::new(1).run(|| std::fs::read_to_string(file)).await;
-        program.args(umask.map(|umask| format!("--umask={umask}")));
+        for option in [UMASK, INDEX] {
+            let file = self.journal(job).with_extension(option);
+            let value = Lane::new(1).run(|| std::fs::read_to_string(file)).await;
+            program.args(value.map(|value| format!("--{option}={value}")));
+        }
         let mut program = AsUser::start(program, delivery).await?;
         let mut told = Vec::new();
         if let Some(output) = program.stdout.take() {

@@ -113,5 +113,5 @@ fn needed_by(task: &SharedSpec) -> Vec<JobId> {
     let Some(plan) = task.options().verified_plan() else { return Vec::new() };
     let inputs = &plan.value().inputs;
     let shared = inputs.shared.iter().map(|shared| shared.id);
-    inputs.stages.iter().map(|stage| stage.id).chain(shared).collect()
+    inputs.sources().chain(shared).collect()
 }

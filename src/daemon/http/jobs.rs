@@ -18,7 +18,7 @@ use serde::Deserialize;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use self::viewer::viewer;
+use self::viewer::{Extent, viewer};
 use super::attach::{Pieces, Upgrade, Watch};
 use super::submit::accepted::{STORED_WITHIN, accepted};
 use super::submit::draft::{carried, check_results, draft};
@@ -364,7 +364,7 @@ pub(super) async fn submit(
         Some(queue) => Pieces { queue, is_complete: true },
         None => {
             let wanted = (Some(1), [Some(0); 2]);
-            let queue = viewer(&api, submitted.changes.clone(), wanted, (None, false), true);
+            let queue = viewer(&api, submitted.changes.clone(), wanted, Extent::default(), true);
             Pieces { queue, is_complete: false }
         }
     };
@@ -423,6 +423,8 @@ pub(super) struct From {
     tail: Option<u64>,
     /// Whether those lines have only the latest state of each progress bar.
     skip_redraws: bool,
+    /// Whether the attempts after `from_attempt` are all read, and not only the latest.
+    all_attempts: bool,
 }
 
 /// Attaches to a detached job, or again to another one after a restart of this daemon. Output
@@ -445,7 +447,9 @@ pub(super) async fn attach(
     let place = if is_attached { None } else { Some(api.reader()?) };
     let wanted = [Some(from.stdout), Some(from.stderr)];
     let (wanted, latest) = ((from.from_attempt, wanted), Latest::new(from.tail, None));
-    let queue = viewer(&api, found.changes.clone(), wanted, (latest, from.skip_redraws), true);
+    let extent =
+        Extent { latest, skip_redraws: from.skip_redraws, all_attempts: from.all_attempts };
+    let queue = viewer(&api, found.changes.clone(), wanted, extent, true);
     let user = is_attached.then(|| CancelOnDrop::new(job, api.inbox.clone()));
     let (input, stdin, taken) = user_input();
     if is_attached {

@@ -23,6 +23,8 @@ pub(crate) enum Feature {
     Holding,
     /// It installs images and Python packages.
     Installing,
+    /// It gets the checkpoints of a job from the nodes of earlier jobs.
+    LentResults,
     /// It runs a job as the user that the job's mandate names.
     Mandates,
     /// It sends the notifications of other nodes' jobs.
@@ -72,6 +74,7 @@ impl Report {
             Feature::Gangs => self.runs_gangs,
             Feature::Holding => self.holds_jobs,
             Feature::Installing => self.installs,
+            Feature::LentResults => Release::of(&self.software) >= Release::V0_4,
             Feature::Mandates => self.always_on.is_some(),
             Feature::Notifying => self.notifies,
             Feature::PackedData => self.unpacks_data,
@@ -110,7 +113,6 @@ pub(crate) struct Release(u32, u32);
 
 impl Release {
     pub(crate) const V0_2: Self = Self(0, 2);
-    #[cfg(feature = "daemon")]
     pub(crate) const V0_4: Self = Self(0, 4);
 
     /// Reads a version such as `0.2.1`. Any other text, such as the simulator's, counts as the

@@ -56,8 +56,6 @@ fn has_data(top: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::stream::Offsets;
-    use crate::runtime::storage::task_folders::pack;
 
     #[test]
     fn the_files_beside_the_project_of_a_killed_task_are_kept() {
@@ -69,7 +67,7 @@ mod tests {
         }
         fs::write(mirror.join("runs/model"), "weights").unwrap();
 
-        assert_eq!(pack(task.path(), Offsets::default()), None);
+        rescue(task.path()).unwrap();
 
         let rescued = project.join("beside-project-0");
         assert_eq!(entries(&rescued).collect::<Vec<_>>(), [rescued.join("runs")]);

@@ -73,9 +73,12 @@ impl TaskFiles {
     /// Returns whether the disk is still too full.
     pub(crate) async fn sweep_caches(&self, limits: &Limits, wanted: u64) -> io::Result<bool> {
         let files = self.clone();
-        let Limits { keep_for, free_bytes, .. } = *limits;
+        let Limits { keep_for, free_bytes, undelivered_for, .. } = *limits;
         let work = move || {
             files.needs.forget_old(clock::now());
+            if let Some(time) = undelivered_for {
+                files.remove_expired_paths(time, clock::wall());
+            }
             if sweep(&files, clock::wall(), keep_for, (free_bytes, wanted)) {
                 files.data_removed.notify_one();
             }
@@ -281,7 +284,7 @@ fn is_too_full(root: &Path, free_min: u64) -> bool {
 /// The bytes that a full disk would gain from a folder, and the cause by which it may get them.
 /// `None` if the folder stays, or is too small to matter.
 fn gain(folder: &UserFolder) -> Option<(u64, Cause)> {
-    let permits = |cause: &Cause| may_remove(folder.stored_if_unused(), *cause).is_some();
+    let permits = |cause: &Cause| may_remove(folder.stored_if_unused(), *cause);
     let cause = [Cause::Shortage, Cause::Flood].into_iter().find(permits)?;
     let least = match (cause, folder.kind) {
         (Cause::Flood, _) => Space::of(&folder.path).ok()?.size / 4,

@@ -19,6 +19,7 @@ use std::io::{self, Read as _};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use rustix::fs::{AtFlags, Dir, FileType, Stat, statat, unlinkat};
 use rustix::io::Errno;
@@ -30,14 +31,14 @@ use self::edits::Edits;
 pub(crate) use self::edits::Placed;
 use self::survey::Survey;
 use super::spare_copies::{Collecting, Spare};
-use super::task_folders::{START, WORK, remove};
+use super::task_folders::{GIVEN, START, WORK, remove};
 use super::task_state::{open_read, save};
 use crate::best_effort;
 use crate::clock;
 use crate::fs::below::{Top, open_below};
 use crate::fs::stamp::{SECOND, Stamp, is_folder};
 use crate::model::cbor;
-use crate::model::files::{FileHash, is_in_or_at, split};
+use crate::model::files::{FileHash, Manifest, is_in_or_at, split};
 use crate::model::folder::resolve;
 
 /// Where the copies are, in the private folder of the task.
@@ -160,6 +161,9 @@ pub(crate) struct Copies {
     pub(crate) environment: Option<ByteBuf>,
     #[serde(default)]
     pub(crate) edits: Edits,
+    /// All files at the start. They are stored in [`GIVEN`].
+    #[serde(skip)]
+    pub(crate) at_start: Option<Arc<Manifest>>,
 }
 
 impl Project {
@@ -171,6 +175,9 @@ impl Project {
     /// Moves the copies into the folder of a task.
     pub(crate) fn move_into(&self, folder: &Path) -> io::Result<()> {
         save(&folder.join(COPIES), &self.copies)?;
+        if let Some(given) = &self.copies.at_start {
+            save(&folder.join(GIVEN), &**given)?;
+        }
         save(&folder.join(START), &Start::In(self.start.clone(), self.seen_at.clone()))?;
         fs::rename(&self.folder, Self::place(&folder.join(WORK)))
     }
@@ -187,6 +194,14 @@ impl Copies {
     pub(crate) fn load(folder: &Path) -> io::Result<Option<Self>> {
         load_if_there(&folder.join(COPIES))?
             .map_or_else(|| load_if_there(&folder.join(COLLECTING)), |copies| Ok(Some(copies)))
+    }
+
+    /// Lets a file count as a result, so that the backups of the job have it.
+    pub(crate) fn count_as_result(&mut self, path: &[u8]) {
+        let given = self.index(path).and_then(|index| self.given.get_mut(index));
+        if let Some(given @ Given::Copy(_)) = given {
+            *given = Given::Carried;
+        }
     }
 
     fn index(&self, path: &[u8]) -> Option<usize> {

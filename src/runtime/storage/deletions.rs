@@ -15,8 +15,10 @@ use rustix::fs::{AtFlags, fstat, statat};
 use rustix::io::Errno;
 use serde_bytes::ByteBuf;
 
-use super::task_state::{open_append, open_read};
+use super::copies::load_if_there;
+use super::task_state::{open_append, open_read, save};
 use super::work_folder::WorkFolder;
+use crate::best_effort;
 use crate::clock;
 use crate::fs::below::open_below;
 use crate::fs::stamp::Stamp;
@@ -26,6 +28,10 @@ use crate::model::results::literal;
 
 /// The deleted paths, in the folder of a task or of a shared path. Several tasks may append to it.
 const CONFIRMED: &str = "confirmed-deletions";
+
+/// The paths that failed commands have deleted, as long as they are missing. The next job in a
+/// shared path would otherwise take them for its own deletions.
+const UNCONFIRMED: &str = "unconfirmed-deletions";
 
 /// Notices the deletions of each command in a project. All methods block.
 pub(crate) struct Deletions {
@@ -70,10 +76,26 @@ impl Deletions {
         for (path, folder) in &mut self.folders {
             deleted.extend(folder.take_deleted(open_below(&self.top, path)));
         }
+        self.leave_out_unconfirmed(&mut deleted, has_succeeded);
         if has_succeeded && !deleted.is_empty() {
             // Without the record, the user only keeps more files.
             let append = |mut file: File| file.write_all(&cbor::encode(&deleted));
             let _ = open_append(&self.record).and_then(append);
+        }
+    }
+
+    fn leave_out_unconfirmed(&self, deleted: &mut Vec<ByteBuf>, has_succeeded: bool) {
+        let record = self.record.with_file_name(UNCONFIRMED);
+        let before: BTreeSet<ByteBuf> = load_if_there(&record).ok().flatten().unwrap_or_default();
+        deleted.retain(|path| !before.contains(path));
+
+        let mut unconfirmed = before.clone();
+        unconfirmed.retain(|path| statat(&self.top, &path[..], AtFlags::SYMLINK_NOFOLLOW).is_err());
+        if !has_succeeded {
+            unconfirmed.extend(deleted.iter().cloned());
+        }
+        if unconfirmed != before {
+            best_effort::log("write", &record, save(&record, &unconfirmed));
         }
     }
 }

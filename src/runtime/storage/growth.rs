@@ -10,7 +10,7 @@ use rustix::fs::{AtFlags, unlinkat};
 use rustix::process::Pid;
 
 use super::caches::{LIVE, UNFINISHED, UserFolder};
-use super::removal::{Cause, Permit, StoredKind, may_remove};
+use super::removal::{Cause, Permit, StoredKind};
 use super::shared_paths::SHARED;
 use super::task_files::TaskFiles;
 use super::task_folders::walk;
@@ -101,16 +101,17 @@ impl UserFolder {
             return Ok(Space::of(&self.path)?.is_short_of(0) && self.remove(Cause::Flood)?);
         }
         // Other tasks of its user may keep a home in use for weeks, so it loses single files.
-        let Some(permit) = may_remove(self.stored_if_unused(), Cause::Flood) else {
+        let Some(permit) = Permit::ask(&*self.path, self.stored_if_unused(), Cause::Flood) else {
             return Ok(false);
         };
-        remove_largest(&self.path, since, &permit).map(|()| true)
+        remove_largest(&permit, since).map(|()| true)
     }
 }
 
 /// Removes the files that were changed since a time, the largest first, until the disk has its
 /// margin again.
-fn remove_largest(folder: &Path, since: Changed, _: &Permit) -> io::Result<()> {
+fn remove_largest(permit: &Permit<&Path>, since: Changed) -> io::Result<()> {
+    let folder = permit.folder();
     let (top, mut files) = (fs::File::open(folder)?.into(), BinaryHeap::new());
     named_changes(folder, since, |path, bytes| files.push((bytes, path.to_owned())));
     while let Some((_, path)) = files.pop()

@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 
 use super::task_folders;
+use crate::model::task::TaskId;
 
 /// Something that a node keeps after the task that has made it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,22 +62,48 @@ pub(crate) enum Cause {
     Consent,
 }
 
-/// The proof that [`may_remove`] has agreed.
+/// The proof that [`may_remove`] has agreed to the removal of one folder.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Permit(());
+pub(crate) struct Permit<Folder>(Folder);
 
-impl Permit {
-    /// Removes a folder and everything in it. Blocks.
-    #[expect(clippy::unused_self, reason = "only the owner of a permit may call this")]
-    pub(super) fn remove(&self, folder: &Path) -> io::Result<()> {
-        task_folders::remove(folder)
+impl<Folder: Copy> Permit<Folder> {
+    pub(super) fn ask(folder: Folder, stored: Stored, cause: Cause) -> Option<Self> {
+        may_remove(stored, cause).then_some(Self(folder))
+    }
+
+    pub(super) const fn folder(&self) -> Folder {
+        self.0
     }
 }
 
-pub(crate) fn may_remove(stored: Stored, cause: Cause) -> Option<Permit> {
+/// A part of the folder of a task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TaskPart {
+    Files(TaskId),
+    All(TaskId),
+}
+
+impl Permit<&Path> {
+    /// Removes the folder and everything in it. Blocks.
+    pub(super) fn remove(&self) -> io::Result<()> {
+        task_folders::remove(self.0)
+    }
+}
+
+impl Permit<TaskPart> {
+    /// `tasks` has the folders of all tasks. Blocks.
+    pub(super) fn remove(&self, tasks: &Path) -> io::Result<()> {
+        task_folders::remove(&match self.0 {
+            TaskPart::Files(task) => tasks.join(task.to_string()).join(task_folders::WORK),
+            TaskPart::All(task) => tasks.join(task.to_string()),
+        })
+    }
+}
+
+pub(crate) fn may_remove(stored: Stored, cause: Cause) -> bool {
     let Stored { kind, worth, is_in_use, is_needed } = stored;
     let stays = is_in_use || worth > highest_loss(cause, kind) || is_needed && spares_needed(cause);
-    (!stays).then_some(Permit(()))
+    !stays
 }
 
 /// The most that a cause may cost a user.
@@ -92,9 +119,9 @@ const fn highest_loss(cause: Cause, kind: StoredKind) -> Worth {
             Output => Worth::Result,
         },
         Cause::Deadline => match kind {
-            // Users are warned of the deadline only for tasks.
-            Cache | Data | Home | SharedPath => Worth::Replaceable,
-            Files | Output => Worth::Result,
+            // Users are warned of the deadline only for results and output.
+            Cache | Data | Home => Worth::Replaceable,
+            Files | Output | SharedPath => Worth::Result,
         },
         Cause::Consent => Worth::Result,
     }
@@ -129,7 +156,7 @@ mod tests {
         (Output, Replaceable, "nnnnyyny"),
         (Output, Worth::Result, "-n-n-y-y"),
         (SharedPath, Replaceable, "nnnnyyny"),
-        (SharedPath, Worth::Result, "-------y"),
+        (SharedPath, Worth::Result, "-n-----y"),
     ];
 
     #[test]
@@ -138,13 +165,13 @@ mod tests {
             let letter = |cause| {
                 let stored = Stored { kind, worth, is_in_use: false, is_needed: false };
                 let in_use = may_remove(Stored { is_in_use: true, ..stored }, cause);
-                assert_eq!(in_use, None);
+                assert!(!in_use);
                 let needed = may_remove(Stored { is_needed: true, ..stored }, cause);
                 match (may_remove(stored, cause), needed) {
-                    (Some(_), Some(_)) => 'y',
-                    (Some(_), None) => 'n',
-                    (None, None) => '-',
-                    (None, Some(_)) => '?',
+                    (true, true) => 'y',
+                    (true, false) => 'n',
+                    (false, false) => '-',
+                    (false, true) => '?',
                 }
             };
             assert_eq!(String::from_iter(CAUSES.map(letter)), expected, "{kind:?}, {worth:?}");

@@ -16,7 +16,6 @@ use rustix::io::Errno;
 use rustix::path::Arg;
 use rustix::process::geteuid;
 
-use super::beside_project;
 use super::task_state::{
     ABOUT, BEGUN, OUTCOME, RESERVE, SOCKET, SPARE, make_dir, open_read, task_of,
 };
@@ -43,8 +42,12 @@ pub(crate) const SHORT_PATH: &str = "gpuvine-";
 /// Where a task has started in its copies of the job's files, in the folder of the task.
 pub(crate) const START: &str = "start";
 
+/// The manifest of the files with which a task has started, if its job has several nodes or
+/// has got files from other jobs.
+pub(super) const GIVEN: &str = "given";
+
 /// What this program creates in the folder of a task, besides the files of its outputs.
-const OURS: [&str; 8] = [ABOUT, BEGUN, OUTCOME, RESERVE, SOCKET, SPARE, START, WORK];
+const OURS: [&str; 9] = [ABOUT, BEGUN, GIVEN, OUTCOME, RESERVE, SOCKET, SPARE, START, WORK];
 
 /// The tasks that have a folder in this one.
 pub(crate) fn tasks(root: &Path) -> Vec<TaskId> {
@@ -62,7 +65,6 @@ pub(crate) fn make(folder: &Path) -> io::Result<()> {
 /// The outputs of a task, if they are small and complete and the task left no other files.
 /// Removes its private folder in that case, and always what has ended with the task.
 pub(crate) fn pack(folder: &Path, totals: Offsets) -> Option<[Vec<u8>; 2]> {
-    beside_project::rescue(folder).ok()?;
     for ended in [TEMPORARY, SCRATCH].map(|name| folder.join(name)) {
         // They have contents only if the supervisor was killed. What stays goes with the folder.
         let _ = or_nothing(fs::remove_dir(&ended)).or_else(|_| remove(&ended));

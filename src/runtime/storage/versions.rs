@@ -9,10 +9,12 @@ use rustix::fs::{AtFlags, statat};
 use serde_bytes::ByteBuf;
 
 use super::copies::{Placed, REPLACED, Replaced, load_if_there};
-use super::task_state::save;
+use super::task_folders::GIVEN;
+use super::task_state::{OUTCOME, save};
 use super::work_folder::WorkFolder;
 use crate::fs::below::open_below;
 use crate::model::files::{ENTRIES_MAX, Manifest, split};
+use crate::runtime::modified;
 
 /// The new paths that were sent while the task ran, in its folder.
 const SERVED: &str = "served";
@@ -34,6 +36,19 @@ impl WorkFolder {
         };
         let paths = results.entries.iter().map(|it| &it.path).chain(&results.removed);
         paths.filter_map(|path| Some((path.clone(), given(path)?))).collect()
+    }
+
+    /// The files in [`GIVEN`], and when the task has started.
+    pub(crate) fn at_start(&self) -> Option<(Manifest, i64)> {
+        load_if_there(&self.path.join(GIVEN)).ok()?.zip(self.time_of(GIVEN))
+    }
+
+    pub(crate) fn ended_at(&self) -> Option<i64> {
+        self.time_of(OUTCOME)
+    }
+
+    fn time_of(&self, record: &str) -> Option<i64> {
+        Some(modified(&rustix::fs::lstat(self.path.join(record)).ok()?))
     }
 
     pub(super) fn served(&self) -> BTreeSet<ByteBuf> {

@@ -28,8 +28,11 @@ impl Supervisor<'_> {
                 outcome = failed_instead(outcome, &format!("cannot keep {}: {error}", live.path));
             }
         }
-        if outcome == (Outcome::Exited { code: 0 }) && !self.elements.is_interrupted {
-            self.shared_deletions().iter_mut().for_each(|it| it.note_end(true));
+        let has_succeeded =
+            outcome == (Outcome::Exited { code: 0 }) && !self.elements.is_interrupted;
+        // Each element of a batch has noted its own end.
+        if !matches!(outcome, Outcome::Batch { .. }) {
+            self.shared_deletions().iter_mut().for_each(|shared| shared.note_end(has_succeeded));
         }
         for output in &mut self.outputs {
             output.read_rest();

@@ -196,6 +196,14 @@ def predecessor_is_attached(claim):
     return claim.other in predecessors(claim) and claim.other.is_attached
 
 
+def places_were_shared(claim):
+    return claim.places <= set(DATABASES).union(*(job.shared for job in claim.earlier_jobs))
+
+
+def path_exists(claim):
+    return (claim.lab.machines.project(claim.job.machine) / claim.words["path"]).exists()
+
+
 def drops_callers(claim):
     had_callers = any(job.step.values("--allow") for job in claim.earlier_jobs)
     return had_callers and not claim.job.step.values("--allow")
@@ -284,7 +292,7 @@ def has_no_files(claim):
 
 
 def another_copy_began_fresh(claim):
-    own = [job for job in claim.lab.jobs.values() if job.machine == claim.job.machine]
+    own = [job for job in claim.own_jobs if job.machine == claim.job.machine]
     return any(job.is_fresh and claim.places <= job.named for job in own)
 
 

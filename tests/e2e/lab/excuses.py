@@ -79,6 +79,18 @@ TABLE = {
     "data is shared elsewhere": Excuse(
         WARNING, rf"--data sends {PLACES} as it is here", causes.data_is_shared
     ),
+    # These three must be true, but they excuse no read.
+    "copy of a shared path": Excuse(
+        WARNING, rf"the job gets {PLACES} as it is here, but your jobs", causes.places_were_shared
+    ),
+    "newer version beside": Excuse(
+        WARNING, r"has written a newer version; .* mv -- (?P<path>\S+) ", causes.path_exists
+    ),
+    "deleted result": Excuse(
+        WARNING,
+        r"the job gets (?P<path>\S+) of job \w+, although you have deleted",
+        lambda claim: not causes.path_exists(claim),
+    ),
     "shared path hides results": Excuse(
         WARNING,
         rf"starts without what job {OTHER} writes into {PLACES},",

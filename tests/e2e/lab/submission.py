@@ -14,6 +14,8 @@ NOTICES = (
     "the job waits for the jobs that write ",
     "waiting for the nodes that store the job",
     "copying the files to another node",
+    r"getting the results of job \w+$",
+    r"the results of job \w+ came first: ",
     "getting the shared files of earlier jobs",
     "is a link; copy it with",
     "the job gets a copy of the project",

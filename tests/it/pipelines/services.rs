@@ -99,7 +99,7 @@ async fn a_backup_right_after_an_update_replaces_the_one_before() {
         desk.run(&back_up).await;
         assert_eq!(desk.run("cat ../copy/pg/*").await, "row\n".repeat(rows));
     }
-    has(&desk.run(&format!("echo mine >../copy/pg/rows; {back_up}")).await, "kept your file");
+    has(&desk.ends(1, &format!("echo mine >../copy/pg/rows; {back_up}")).await, "kept your file");
     desk.mesh.stop().await.unwrap();
 }
 
@@ -121,5 +121,33 @@ async fn the_other_machine_of_a_user_is_told_where_a_stopped_service_has_its_dat
     has(&typed(&explain).await, "this version starts without earlier data: pg on");
     typed(told.split_once("to get it here: ").unwrap().1.lines().next().unwrap()).await;
     assert_eq!(typed("cat pg/rows").await, "row\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_backup_is_updated_after_chmod_and_fails_after_damage() {
+    let Some(desk) = asleep().await else { return };
+    let pull = "gpuvine pull db --to ../copy";
+    desk.run(&format!("{pull}; chmod -R g+w ../copy; {ROWS}; {pull}")).await;
+    assert_eq!(desk.run("cat ../copy/pg/*").await, "row\nrow\n");
+
+    let told = desk.ends(1, &format!("echo damage >../copy/pg/rows; {pull}")).await;
+    has(&told, "a file of the earlier backup was changed here; give --to a new directory");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn the_advice_after_the_expulsion_of_a_services_node_works() {
+    let Some(desk) = Desk::with_python(&SERVER).await else { return };
+    desk.run(&format!("{SERVE} --node beta --out-shared pg -- sh db.sh")).await;
+    desk.mesh.nodes[0].output(&["expel", "beta"]).await.unwrap();
+    desk.run("until gpuvine nodes --all | grep -q expelled; do sleep 0.1; done").await;
+
+    let again = format!("{SERVE} --out-shared pg -- sh db.sh");
+    let told =
+        desk.run(&format!("{again} || {{ gpuvine services stop db || true; {again}; }}")).await;
+    assert!(!told.contains("goes on serving"), "{told}");
     desk.mesh.stop().await.unwrap();
 }

@@ -37,8 +37,9 @@ impl Session<'_> {
                 let told = format!("no daemon follows job {job} now; waiting for one");
                 self.message(&told);
             }
+            let client = self.client.with_all_attempts(self.files.is_background);
             let attached = tokio::select! {
-                attached = self.client.attach(&job, self.next, self.tail, input) => attached,
+                attached = client.attach(&job, self.next, self.tail, input) => attached,
                 signal = self.signals.next() => return Err(self.given_up(&job, signal)),
             };
             match attached {

@@ -1,11 +1,14 @@
 //! How far a job whose files are sent directly is from its start.
 
-use std::sync::Arc;
+use std::fs::File;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use tokio::sync::watch;
 
 use crate::clock;
+use crate::content::has_writer;
+use crate::fs::stamp::Stamp;
 use crate::model::time::Duration;
 
 /// A job has so long to start, and one more second for each [`RATE_MIN`] bytes that nodes have
@@ -13,12 +16,18 @@ use crate::model::time::Duration;
 const STARTS_WITHIN: Duration = Duration::from_secs(2);
 const RATE_MIN: u64 = 20_000_000;
 
+/// How long a program may take to save a file, and how long the file must then stay as it is.
+const SAVED_WITHIN: Duration = Duration::from_secs(60);
+const AT_REST: Duration = Duration::from_secs(1);
+
 /// Connects the transfers of a job with the code that follows the job. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Startup {
     /// The bytes that nodes have taken of the project and the data.
     pub(super) sent: Arc<AtomicU64>,
     state: watch::Sender<State>,
+    /// The path of the file that has changed, and that file if it can be opened.
+    pub(super) changed: Arc<OnceLock<(Vec<u8>, Option<File>)>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,6 +72,25 @@ impl Startup {
             State::Failed(why) => Some(why.clone()),
             _ => None,
         }
+    }
+
+    pub(crate) fn changed_path(&self) -> Option<&[u8]> {
+        Some(&self.changed.get()?.0)
+    }
+
+    /// Waits until the file that has changed is saved. False if a program keeps writing it.
+    pub(crate) async fn is_saved(&self) -> bool {
+        let Some((_, Some(file))) = self.changed.get() else { return true };
+        let stamp = || file.metadata().ok().as_ref().map(Stamp::from);
+        let until = clock::now() + SAVED_WITHIN;
+        while clock::now() < until {
+            let before = stamp();
+            tokio::time::sleep(AT_REST).await;
+            if stamp() == before && !has_writer(file) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Waits until the job has started, or cannot get its files.

@@ -1,19 +1,24 @@
 //! The results of earlier jobs. A job finds them in its `--out` paths, as it would on this machine,
 //! so that it can resume from a checkpoint.
 //!
-//! It gets all of them or none: with only a part, a program could mix two runs. What it does not
+//! Above the limit, the job gets the newest checkpoints (`newest.rs`). What the job does not
 //! get is protected from it ([`Results::unsent`](crate::api::Results::unsent)).
 
 use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use serde_bytes::ByteBuf;
 
-use super::{Found, LINK_TO, LeftOut, Scan, What};
+use super::{Found, LINK_TO, LeftOut, Scan, What, newest};
+use crate::client::project::Project;
 use crate::client::project::outgoing::{Asked, Private, may_leave};
+use crate::client::results::lending::Lending;
 use crate::content::Selection;
-use crate::model::files::{join, split};
+use crate::content::checkpoint::folder_of;
+use crate::model::files::{ancestors, join, split};
+use crate::model::folder::resolve;
 
 /// Most bytes that are sent without `--upload-max`. Each run copies all of them on its node.
 const BYTES_MAX: u64 = 5_000_000_000;
@@ -25,7 +30,7 @@ pub(in crate::client) const RESULTS_MAX: usize = 100_000;
 const UNSENT_BYTES_MAX: usize = 10_000;
 
 /// Which earlier results a job gets.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(in crate::client) struct Earlier {
     all: Selection,
     /// Without the patterns that also mean the code, such as `.`.
@@ -36,6 +41,9 @@ pub(in crate::client) struct Earlier {
     pub(in crate::client) bytes_max: Option<u64>,
     /// Whether a scan lists all files in the paths, whatever their size and `.gpuvineignore` say.
     pub(super) overrides: bool,
+    /// The paths in the project that the job's command may name.
+    pub(super) named: Vec<Vec<u8>>,
+    pub(super) lending: Lending,
 }
 
 /// What has become of them.
@@ -46,6 +54,12 @@ pub(in crate::client) struct Chosen {
     /// Whether there are more than [`RESULTS_MAX`], so that not all were counted.
     pub(in crate::client) are_too_many: bool,
     pub(in crate::client) are_sent: bool,
+    /// The topmost paths that are left out because of the limit, and their bytes.
+    pub(in crate::client) too_old: (Vec<ByteBuf>, u64),
+    /// The paths that a rule leaves out.
+    pub(in crate::client) excluded: BTreeSet<Vec<u8>>,
+    /// A result that has got another name, and that is newer than the file with its own name.
+    pub(in crate::client) newer_beside: Option<String>,
     /// What the job does not get of its `--out` paths.
     pub(in crate::client) unsent: Vec<ByteBuf>,
     /// Whether that was too much to list, so that it also has files that are sent.
@@ -73,7 +87,36 @@ impl Earlier {
             includes_code: specific.len() < patterns.len(),
             bytes_max: (!is_fresh).then_some(upload_max.unwrap_or(BYTES_MAX)),
             overrides: false,
+            named: Vec::new(),
+            lending: Lending::default(),
         })
+    }
+
+    /// A word may be a path, or end in one as in `--resume=runs/last.pt`.
+    pub(in crate::client) fn for_command(
+        self,
+        command: &[OsString],
+        project: Option<&Project>,
+    ) -> Self {
+        let Some(Project { root, folder, .. }) = project else { return self };
+        let words = command.iter().map(|word| word.as_bytes());
+        let in_scripts = words.clone().flat_map(|word| word.split(|byte| b" ;'\"".contains(byte)));
+
+        let mut named = Vec::new();
+        for word in words.chain(in_scripts) {
+            let values = word.splitn(2, |byte| *byte == b'=').skip(1);
+            for text in values.chain([word]).filter(|text| !text.is_empty()) {
+                let path = root.join(folder).join(OsStr::from_bytes(text));
+                let inside = path.strip_prefix(root).ok();
+                named.extend(inside.and_then(|inside| resolve(b"", inside.as_os_str().as_bytes())));
+            }
+        }
+        named.retain(|path| self.has(path));
+        Self { named, ..self }
+    }
+
+    pub(in crate::client) fn with_lending(&self, lending: &Lending) -> Self {
+        Self { lending: lending.clone(), ..self.clone() }
     }
 
     pub(super) fn overriding(self) -> Self {
@@ -117,16 +160,26 @@ impl Earlier {
     pub(super) fn choose(&self, root: &Path, scan: &mut Scan, are_too_many: bool) {
         let is_earlier = |path: &[u8]| scan.ignored.contains(path) || !self.is_code(path);
         let earlier = scan.found.iter().filter(|found| is_earlier(&found.path));
-        let sizes = earlier.filter_map(|found| Some((&found.path, found.stamp()?.size)));
-        let bytes = sizes.clone().map(|(_, size)| size).sum();
-        let files = sizes.map(|(path, _)| path.clone()).collect();
-        let fits = self.overrides || self.bytes_max.is_some_and(|max| bytes <= max);
-        let are_sent = fits && !are_too_many;
+        let mut earlier: Vec<&Found> = earlier.filter(|found| found.stamp().is_some()).collect();
+        let limit = if self.overrides { Some(u64::MAX) } else { self.bytes_max };
+        let are_sent = limit.is_some() && !are_too_many;
+        let too_old = newest::too_old(&earlier, self, limit.unwrap_or(u64::MAX));
+
+        earlier.retain(|found| !self.lending.replaces(&found.path));
+        let (old, new): (Vec<&Found>, Vec<&Found>) =
+            earlier.into_iter().partition(|found| too_old.contains(&found.path));
+        let bytes = new.iter().map(|found| found.size()).sum();
+        let old_bytes = old.iter().map(|found| found.size()).sum();
+        let files = new.iter().map(|found| found.path.clone()).collect();
+        let newer_beside = newer_beside(&new);
+        let too_old: BTreeSet<&[u8]> = too_old.iter().flat_map(|path| ancestors(path)).collect();
+
         let stays = |found: &Found| match found.what {
+            _ if self.lending.replaces(&found.path) => false,
             _ if !is_earlier(&found.path) => true,
             // A command may write `runs/log` without creating `runs`.
             What::Folder if self.names(&found.path) => true,
-            _ => are_sent && self.has(&found.path),
+            _ => are_sent && self.has(&found.path) && !too_old.contains(found.path.as_slice()),
         };
         let mut kept: BTreeSet<Vec<u8>> = BTreeSet::new();
         let mut unsent: BTreeSet<Vec<u8>> = BTreeSet::new();
@@ -134,19 +187,35 @@ impl Earlier {
         for found in scan.found.iter().rev() {
             if stays(found) || kept.contains(&found.path) {
                 kept.extend([found.path.clone(), split(&found.path).0.to_vec()]);
-            } else if self.has(&found.path) {
+            } else if self.lending.lends(&found.path) {
+                kept.insert(split(&found.path).0.to_vec());
+            } else if self.has(&found.path) && !self.lending.replaces(&found.path) {
                 unsent.insert(found.path.clone());
             }
         }
         scan.found.retain(|found| kept.contains(&found.path));
+        let too_old = (shorten(unsent.clone()).0, old_bytes);
+        let excluded = scan.left_out.iter().filter_map(|entry| entry.at.strip_prefix(root).ok());
+        let excluded = excluded.map(|path| path.as_os_str().as_bytes().to_vec()).collect();
+
         unsent.extend(scan.left_out.iter().filter_map(|it| self.protected(root, it)));
         if are_too_many {
             unsent.extend(self.all.literals().map(<[u8]>::to_vec));
         }
         let (unsent, protects_sent) = shorten(unsent);
         let inherited = BTreeSet::new();
-        scan.results =
-            Chosen { files, bytes, are_too_many, are_sent, unsent, protects_sent, inherited };
+        scan.results = Chosen {
+            files,
+            bytes,
+            are_too_many,
+            are_sent,
+            unsent,
+            protects_sent,
+            inherited,
+            too_old,
+            excluded,
+            newer_beside,
+        };
     }
 
     /// The path of something that the rules leave out, if a result could replace it.
@@ -175,6 +244,17 @@ fn shorten(mut paths: BTreeSet<Vec<u8>>) -> (Vec<ByteBuf>, bool) {
         paths = topmost.into_iter().map(|path| split(path).0.to_vec()).collect();
         has_folders = true;
     }
+}
+
+/// See [`Chosen::newer_beside`]. The files are ordered by path.
+fn newer_beside(files: &[&Found]) -> Option<String> {
+    files.iter().find_map(|beside| {
+        let path = str::from_utf8(&beside.path).ok()?;
+        let (own, _) = path.rsplit_once(".job-")?;
+        let own = files.binary_search_by(|found| found.path.as_slice().cmp(own.as_bytes())).ok()?;
+        let is_checkpoint = folder_of(&files[own].path).is_some();
+        (is_checkpoint && beside.modified > files[own].modified).then(|| path.to_owned())
+    })
 }
 
 /// An experiment may have its code next to its results.

@@ -78,7 +78,8 @@ impl Inherited {
         let (mut taken, mut incomplete) = (BTreeSet::new(), BTreeSet::new());
         let (mut files, mut bytes) = (Vec::new(), 0);
         for found in all.found.iter().filter(|found| group.has(&found.path)) {
-            let is_sent = scan.found.binary_search_by(|it| it.path.cmp(&found.path)).is_ok();
+            let is_sent = scan.found.binary_search_by(|it| it.path.cmp(&found.path)).is_ok()
+                || own.is_some_and(|own| own.lending.replaces(&found.path));
             match (is_wanted(found), is_sent) {
                 (true, false) => taken.extend(ancestors(&found.path).map(<[u8]>::to_vec)),
                 (false, false) => incomplete.extend(ancestors(&found.path).map(<[u8]>::to_vec)),

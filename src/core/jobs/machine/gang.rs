@@ -107,9 +107,14 @@ impl Jobs {
         if rank > 0 && matches!(changed.state, JobState::Starting { .. }) {
             return None;
         }
+        Some(Effect::Store(Box::new(self.with_other_tasks(job)?)))
+    }
+
+    /// The record of a job over several nodes, as it is stored.
+    pub(crate) fn with_other_tasks(&self, job: JobId) -> Option<JobRecord> {
         let mut record = self.find(job)?.clone();
         record.gang.as_mut()?.others = self.other_tasks(job).map(JobRecord::to_member).collect();
-        Some(Effect::Store(Box::new(record)))
+        Some(record)
     }
 
     /// A task of a job over several nodes was refused, or its node was lost. If none of them has

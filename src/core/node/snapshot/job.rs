@@ -157,6 +157,18 @@ pub enum JobStatus {
 }
 
 impl JobStatus {
+    #[cfg(feature = "daemon")]
+    pub(crate) fn phase(self) -> crate::model::pipeline::JobPhase {
+        use crate::model::pipeline::JobPhase;
+
+        match self {
+            Self::Succeeded => JobPhase::Succeeded,
+            Self::Cancelled => JobPhase::Stopped,
+            _ if self.is_ended() => JobPhase::Failed,
+            _ => JobPhase::Running,
+        }
+    }
+
     /// The state of a task that has ended like this. `cancelled`: whether it had to.
     pub(super) fn at_end(outcome: &Outcome, cancelled: bool) -> Self {
         match outcome {

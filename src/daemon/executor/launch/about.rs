@@ -25,9 +25,7 @@ pub(super) struct About {
 
 impl About {
     pub(super) fn new(lease: LeaseRecord, offer: &Offer, user: &str) -> Self {
-        // The results of a job over several nodes come from the first.
-        let is_first = offer.team.as_ref().is_none_or(|team| team.rank == 0);
-        let results = offer.command.options().results.filter(|_| is_first);
+        let results = offer.command.options().results;
         let owed = Owed {
             results: results.as_ref().map_or(ResultsState::Unnamed, |_| ResultsState::Undelivered),
             output: !offer.follow && !offer.command.watched,

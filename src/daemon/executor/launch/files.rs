@@ -6,6 +6,7 @@ use crate::daemon::executor::Executor;
 use crate::daemon::executor::starting::Starting;
 use crate::daemon::files::{Inputs, Sharing, Wanted, places};
 use crate::model::files::is_path;
+use crate::model::gang::Team;
 use crate::model::grant::Refusal;
 use crate::runtime::{Project, SharedData, SharedPathMount, spare_folder};
 
@@ -21,6 +22,7 @@ impl Launcher {
     pub(super) async fn give_files(
         &self,
         wanted: &Wanted<'_>,
+        team: Option<&Team>,
         executor: &Executor,
         starting: &Starting,
     ) -> Result<Given, Refusal> {
@@ -35,7 +37,8 @@ impl Launcher {
         };
         // Before anything that may take hours: it has a time limit, in case the disk hangs.
         let spare = spare_folder(&self.files.copies(user, account.map(|it| it.uid)).await?);
-        let Inputs { inherited, notices, shared } = executor.inputs(wanted, starting).await?;
+        let Inputs { inherited, notices, shared, backed_up } =
+            executor.inputs(wanted, starting).await?;
         let data = self.job_files.data(wanted, &self.files, starting).await?;
         let owner = CopyOwner { account: account.cloned(), spare: Some(spare), inherited };
         self.files.copies_collected().await;
@@ -48,6 +51,12 @@ impl Launcher {
         let home = (wanted.home, wanted.home_name);
         let copied = self.job_files.prepare(files, (&places, &sharing), home, &owner, starting);
         let mut project = Box::pin(copied).await?;
+        // The home knows only the uploaded files.
+        let has_more = command.carried.is_some() && !owner.inherited.changes.entries.is_empty();
+        if team.is_none() && !has_more {
+            project.copies.at_start = None;
+        }
+        backed_up.iter().for_each(|path| project.copies.count_as_result(path));
         project.seen_at.clone_from(root);
         let edits = &mut project.copies.edits;
         edits.root = Some(root.clone());

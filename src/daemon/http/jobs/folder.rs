@@ -5,16 +5,19 @@ use axum::response::Response;
 
 use super::find;
 use crate::api::{ApiError, Code, messages};
-use crate::content;
+use crate::content::{self, FetchError, Selection, in_time, while_wanted};
 use crate::core::node::snapshot::JobSnapshot;
+use crate::daemon::executor::folder::telling;
+use crate::daemon::home::tasks::Tasks;
 use crate::daemon::http::attach::Upgrade;
 use crate::daemon::http::{Api, Peer};
 use crate::daemon::views;
-use crate::model::folder::FolderOf;
+use crate::model::folder::{FolderOf, FromFolder, ToFolder};
 use crate::model::id::NodeId;
+use crate::model::results::Wanted;
 use crate::model::text::printable;
 use crate::model::transfer::ToSource;
-use crate::wire::stream::{TaskStream, join, send_first};
+use crate::wire::stream::{TaskStream, join, send_first, split, unframed};
 
 /// Connects a client to the node of a job. They talk with the messages of
 /// [`folder`](crate::model::folder).
@@ -25,7 +28,58 @@ pub(in crate::daemon::http) async fn open(
     upgrade: Upgrade,
 ) -> Result<Response, ApiError> {
     let job = find(&api, &peer, job).await?.job;
-    pass_on(&api, upgrade, connect(&api, &job).await?)
+    let first = connect(&api, &job).await?;
+    if job.gang.is_none() || job.element.is_some() {
+        return pass_on(&api, upgrade, first);
+    }
+
+    let place = api.reader()?;
+    Ok(upgrade.accept(async move |client| {
+        if let Some(client) = client
+            && let Err(error) = serve_all(&api, &job, content::stream(client), first).await
+        {
+            tracing::debug!(%error, "a stream with the files of several nodes has ended");
+        }
+        drop(place);
+    }))
+}
+
+/// Answers a request for results from all nodes of a job. Other requests go to its first node.
+async fn serve_all(
+    api: &Api,
+    job: &JobSnapshot,
+    client: TaskStream,
+    mut first: TaskStream,
+) -> Result<(), FetchError> {
+    let mut client = split(client);
+    let request: ciborium::Value = in_time(client.0.message()).await?;
+    let Ok(ToFolder::Get(wanted @ Wanted { changed: true, .. })) = request.deserialized() else {
+        send_first(&mut first, &request).await?;
+        join(unframed(client), content::stream(first)).await;
+        return Ok(());
+    };
+    drop(first);
+
+    let places = job.gang.iter().flat_map(|gang| &gang.tasks).skip(1);
+    let others = places.map_while(|task| Some(&task.place.as_ref()?.node));
+    let nodes: Vec<_> = job.started_on().into_iter().chain(others).map(|node| node.id).collect();
+    let first = FolderOf { task: job.task, secret: job.secret, element: None };
+    let tasks = Tasks { streams: &api.streams, first, nodes: &nodes };
+    let phase = job.state.phase();
+
+    let selection = Selection::new(&wanted.patterns).map_err(std::io::Error::other)?;
+    let (_sender, left) = tokio::sync::watch::channel(0);
+    let listed = telling(&mut client.1, &left, async { Ok(tasks.join(&wanted, phase).await) });
+    let served = match while_wanted(&mut client.0, listed).await?? {
+        Ok(joined) => joined.serve(selection, &mut client).await,
+        Err(FetchError::Refused(why)) => Ok(client.1.message(&FromFolder::Refused { why }).await?),
+        Err(error) => {
+            let why = format!("not all nodes of the job answer: {error}");
+            Ok(client.1.message(&FromFolder::Refused { why }).await?)
+        }
+    };
+    client.1.close().await;
+    served
 }
 
 /// Opens a stream to the folder of a task.

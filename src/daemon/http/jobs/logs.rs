@@ -9,7 +9,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::find_with_output;
-use super::viewer::viewer;
+use super::viewer::{Extent, viewer};
 use crate::api::{ApiError, Code, attach, messages};
 use crate::core::node::snapshot::{ElementSnapshot, JobSnapshot};
 use crate::daemon::http::attach::Upgrade;
@@ -116,8 +116,9 @@ pub(in crate::daemon::http) async fn logs(
     };
     let place = api.reader()?;
     let wanted = (which.from_attempt, wanted);
-    let latest = (Latest::new(which.tail, since), which.skip_redraws);
-    let mut frames = viewer(&api, changes, wanted, latest, which.follow);
+    let latest = Latest::new(which.tail, since);
+    let extent = Extent { latest, skip_redraws: which.skip_redraws, all_attempts: false };
+    let mut frames = viewer(&api, changes, wanted, extent, which.follow);
     Ok(upgrade.accept(async move |stream| {
         if let Some((mut reader, mut writer)) = stream.map(tokio::io::split) {
             let show = async {

@@ -48,10 +48,20 @@ pub(in crate::daemon::http) struct Viewer<O> {
     pub(in crate::daemon::http) latest: Option<Latest>,
     /// Whether the last lines have only the latest state of each progress bar.
     skip_redraws: bool,
+    /// Whether the attempts between `attempt` and the latest one are read, too.
+    all_attempts: bool,
     /// Whether to continue until the job has ended.
     pub(in crate::daemon::http) follow: bool,
     /// Receives the output; closed when the user disconnects.
     pub(in crate::daemon::http) pieces: mpsc::Sender<attach::Frame>,
+}
+
+/// Which parts of the output are wanted. [`Viewer`] describes the fields.
+#[derive(Clone, Copy, Default)]
+pub(in crate::daemon::http) struct Extent {
+    pub(in crate::daemon::http) latest: Option<Latest>,
+    pub(in crate::daemon::http) skip_redraws: bool,
+    pub(in crate::daemon::http) all_attempts: bool,
 }
 
 /// Why a viewer stops before it has read everything.
@@ -91,6 +101,7 @@ where
         loop {
             let job = changes.borrow_and_update().clone();
             let (task, is_ended) = (job.task, job.state.is_ended());
+            self.read_earlier(&job).await;
             let Some(node) = job.started_on() else {
                 let may_have_run = !matches!(job.state, JobStatus::Cancelled | JobStatus::Rejected);
                 if job.element.is_some() && is_ended && may_have_run {
@@ -139,6 +150,24 @@ where
                 return Err(self.missing(&format!("cannot reach {}: {error}", node.name)));
             }
             tokio::time::sleep(TRY_AGAIN).await;
+        }
+    }
+
+    /// Reads what is left of the attempts before the latest one, as far as their nodes have it.
+    async fn read_earlier(&mut self, job: &JobSnapshot) {
+        if !self.all_attempts || self.latest.is_some() || job.element.is_some() {
+            return;
+        }
+        for attempt in job.earlier.iter().map(|earlier| earlier.attempt.0) {
+            if self.attempt.is_some_and(|present| present <= attempt)
+                && let Some(ended) = job.at_end_of(attempt)
+                && let Some(node) = ended.started_on().filter(|node| !is_lost(&ended, node.id))
+            {
+                self.turn_to(attempt).await;
+                if let Err(error) = self.read(&ended, node.id).await {
+                    tracing::debug!(task = %ended.task, %error, "cannot read an earlier attempt");
+                }
+            }
         }
     }
 
@@ -313,7 +342,7 @@ pub(in crate::daemon::http) fn viewer(
     api: &Api,
     changes: watch::Receiver<JobSnapshot>,
     (attempt, wanted): (Option<u64>, Wanted),
-    (latest, skip_redraws): (Option<Latest>, bool),
+    Extent { latest, skip_redraws, all_attempts }: Extent,
     follow: bool,
 ) -> mpsc::Receiver<attach::Frame> {
     let (pieces, receiver) = mpsc::channel(PIECES_MAX);
@@ -322,7 +351,8 @@ pub(in crate::daemon::http) fn viewer(
         let streams = streams.clone();
         async move { streams.open(node).await }
     };
-    let viewer = Viewer { open, wanted, attempt, latest, skip_redraws, follow, pieces };
+    let viewer =
+        Viewer { open, wanted, attempt, latest, skip_redraws, all_attempts, follow, pieces };
     spawn::task(viewer.run(changes));
     receiver
 }
@@ -359,8 +389,16 @@ mod tests {
         };
         let latest = Latest::new(tail, None);
         let wanted = [Some(0), None];
-        let viewer =
-            Viewer { open, wanted, attempt: Some(1), latest, skip_redraws: true, follow, pieces };
+        let viewer = Viewer {
+            open,
+            wanted,
+            attempt: Some(1),
+            latest,
+            skip_redraws: true,
+            all_attempts: false,
+            follow,
+            pieces,
+        };
         tokio::spawn(viewer.run(changes));
         (receiver, streams)
     }

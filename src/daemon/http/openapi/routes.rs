@@ -110,7 +110,7 @@ fn streams() -> Vec<Route> {
             .with::<String>(&["stream", "since"]),
         post("/v1/jobs/{job}/attach", "Attach to a job")
             .with::<u64>(&offsets)
-            .with::<bool>(&["skip_redraws"])
+            .with::<bool>(&["all_attempts", "skip_redraws"])
             .with::<u64>(&["stdin"]),
         post("/v1/jobs/{job}/access", "Connect to a port or a new process in a job")
             .with::<u16>(&["port"]),

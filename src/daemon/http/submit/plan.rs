@@ -14,12 +14,17 @@ pub(in crate::daemon::http) async fn sign(
     account: &str,
 ) -> Result<Option<Encoded<Signed<Plan>>>, ApiError> {
     let Some(pipeline) = submit.details.pipeline.as_deref() else { return Ok(None) };
-    let Some(inputs) = pipeline.inputs() else {
+    let Some(mut inputs) = pipeline.inputs() else {
         return Err(Code::BadRequest.error(format!(
             "invalid pipeline: it may have {STAGES_MAX} stages in order, and {SHARED_MAX} separate \
              paths of the project"
         )));
     };
+    for lent in &mut inputs.lent {
+        let known = api.ask(|reply| Request::Locate(lent.job, reply)).await?;
+        lent.tasks = known.and_then(Result::ok).unwrap_or_default();
+    }
+
     let mesh = api.ask(Request::Snapshot).await?;
     let proof = mesh.nodes.get(&mesh.me).ok_or_else(stopping)?.report().proof.clone().into();
     let plan = Plan { account: account.to_owned(), proof, inputs };

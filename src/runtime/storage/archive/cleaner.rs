@@ -18,12 +18,13 @@ use crate::model::replica::TaskHome;
 use crate::model::stream::Offsets;
 use crate::model::task::TaskId;
 use crate::model::time::{Duration, Instant};
+use crate::runtime::storage::beside_project;
 use crate::runtime::storage::keeping::{Keeping, Left};
 use crate::runtime::storage::output::{are_intact, order};
 use crate::runtime::storage::removal::Cause;
 use crate::runtime::storage::task_files::TaskFiles;
 use crate::runtime::storage::task_folders::{
-    SHORT_PATHS, WORK, bytes, pack, remove, remove_dead_links, tasks,
+    SHORT_PATHS, bytes, pack, remove, remove_dead_links, tasks,
 };
 use crate::spawn;
 
@@ -240,11 +241,13 @@ impl Cleaner {
     fn take_in(&mut self, record: Record) {
         let task = record.task;
         let folder = self.files.folder(task);
+        let rescued = beside_project::rescue(&folder);
         if let Err(error) = self.files.remove_copies(task) {
             tracing::warn!(%task, %error, "cannot remove the copies of a job's files");
         }
         // Damaged output stays in the folder: the archive would give it a valid checksum.
-        let outputs = pack(&folder, record.totals).filter(|outputs| are_intact(&folder, outputs));
+        let packed = rescued.ok().and_then(|()| pack(&folder, record.totals));
+        let outputs = packed.filter(|outputs| are_intact(&folder, outputs));
         let round_ends = order::round_ends(&folder, Offsets::default()).unwrap_or_default();
         let outputs = outputs.filter(|_| round_ends.len() < order::ROUNDS_AT_ONCE);
         let round_ends = if outputs.is_some() { round_ends } else { Vec::new() };
@@ -307,8 +310,7 @@ impl Cleaner {
         }
         let why = Sentence::FilesRemoved.with(format_args!("{}: {why}", clock::wall()));
         tracing::info!(%task, why, with_output, "removed the files of an ended task");
-        let part = if *with_output { folder.clone() } else { folder.join(WORK) };
-        if let Err(error) = permit.remove(&part) {
+        if let Err(error) = permit.remove(&self.files.root) {
             tracing::warn!(%task, %error, "cannot remove a task's files");
         }
         if *with_output {

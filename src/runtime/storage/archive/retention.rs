@@ -13,7 +13,9 @@ use crate::model::task::TaskId;
 use crate::model::time::{Duration, WallTime};
 use crate::runtime::storage::keeping::{Left, Owed, ResultsState};
 use crate::runtime::storage::needs::Needs;
-use crate::runtime::storage::removal::{Cause, Permit, Stored, StoredKind, Worth, may_remove};
+use crate::runtime::storage::removal::{
+    Cause, Permit, Stored, StoredKind, TaskPart, Worth, may_remove,
+};
 
 /// Most ended tasks whose output or files are kept. They take about 15 MB of memory.
 const KEPT_MAX: usize = 100_000;
@@ -74,7 +76,7 @@ pub(crate) struct Kept {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Removal {
     pub(super) task: TaskId,
-    pub(super) permit: Permit,
+    pub(super) permit: Permit<TaskPart>,
     pub(super) with_output: bool,
     pub(super) why: String,
 }
@@ -107,7 +109,7 @@ impl Kept {
     }
 
     fn may_lose(&self, cause: Cause, needs: &Needs) -> bool {
-        may_remove(self.stored(needs)[0], cause).is_some()
+        may_remove(self.stored(needs)[0], cause)
     }
 
     /// Removes as much as a cause may. `why` tells the user the cause.
@@ -118,8 +120,10 @@ impl Kept {
         needs: &Needs,
         why: impl FnOnce() -> String,
     ) -> Option<Removal> {
-        let [files, output] = self.stored(needs).map(|stored| may_remove(stored, cause));
-        Some(Removal { task, permit: files?, with_output: output.is_some(), why: why() })
+        let [files, output] = self.stored(needs);
+        let files = Permit::ask(TaskPart::Files(task), files, cause)?;
+        let all = Permit::ask(TaskPart::All(task), output, cause);
+        Some(Removal { task, with_output: all.is_some(), permit: all.unwrap_or(files), why: why() })
     }
 
     /// Whether a disk that lacks room keeps it.

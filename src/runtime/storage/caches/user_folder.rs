@@ -5,10 +5,12 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::{CACHES, DATA, DELIVERED, LIVE, Label, UNFINISHED};
+use super::{CACHES, DATA, DELIVERED, LIVE, Label, UNFINISHED, unused_for};
+use crate::best_effort;
 use crate::model::id::JobId;
+use crate::model::time::{Duration, WallTime};
 use crate::runtime::storage::needs::Needs;
-use crate::runtime::storage::removal::{Cause, Stored, StoredKind, Worth, may_remove};
+use crate::runtime::storage::removal::{Cause, Permit, Stored, StoredKind, Worth};
 use crate::runtime::storage::task_files::TaskFiles;
 
 /// A cache, a home, data or a shared path. All methods block.
@@ -24,6 +26,15 @@ pub(crate) struct UserFolder {
 }
 
 impl TaskFiles {
+    /// Applies `keep_undelivered_for` to shared paths. Blocks.
+    pub(super) fn remove_expired_paths(&self, time: Duration, now: WallTime) {
+        for folder in self.user_folders() {
+            if folder.expires_after(time, now) == Some(now) {
+                best_effort::log("remove", &folder.path, folder.remove(Cause::Deadline).map(drop));
+            }
+        }
+    }
+
     /// Blocks.
     pub(crate) fn user_folders(&self) -> impl Iterator<Item = UserFolder> {
         let folders = fs::read_dir(self.root.join(CACHES)).into_iter().flatten().flatten();
@@ -68,14 +79,53 @@ impl UserFolder {
         Stored { kind: self.kind, worth, is_in_use: false, is_needed }
     }
 
+    /// When a shared path whose files have not arrived has been unused for this time.
+    pub(crate) fn expires_after(&self, time: Duration, now: WallTime) -> Option<WallTime> {
+        self.shared?;
+        let Stored { worth: Worth::Result, is_needed: false, .. } = self.stored_if_unused() else {
+            return None;
+        };
+        let folder = self.lock()?;
+        // A child process that is being started would keep the lock after the file is closed.
+        folder.unlock().ok()?;
+        let left = time.saturating_sub(unused_for(&folder, now).ok()?);
+        Some(WallTime(now.0.saturating_add(left.as_millis() as u64)))
+    }
+
     /// Removes it if a cause may, and returns whether it did.
     pub(crate) fn remove(&self, cause: Cause) -> io::Result<bool> {
         let lock = self.lock();
         let stored = Stored { is_in_use: lock.is_none(), ..self.stored_if_unused() };
-        let Some(permit) = may_remove(stored, cause) else { return Ok(false) };
-        permit.remove(&self.path)?;
+        let Some(permit) = Permit::ask(&*self.path, stored, cause) else { return Ok(false) };
+        permit.remove()?;
         let (path, kind) = (self.path.display(), self.kind);
         tracing::info!(%path, ?kind, ?cause, "removed a directory that no task uses");
         Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock;
+
+    #[tokio::test]
+    async fn an_undelivered_shared_path_expires_unless_a_task_uses_it() {
+        let root = tempfile::tempdir().unwrap();
+        let files = TaskFiles::open(root.path().join("tasks")).unwrap();
+        let path = files.shared_path_folder(JobId::from_bits(7));
+        fs::create_dir_all(&path).unwrap();
+        let hour = Duration::from_hours(1);
+        let later = WallTime(clock::wall().0 + 2 * hour.as_millis() as u64);
+
+        files.remove_expired_paths(hour, clock::wall());
+        let in_use = File::open(&path).unwrap();
+        in_use.lock_shared().unwrap();
+        files.remove_expired_paths(hour, later);
+        assert!(path.exists());
+
+        in_use.unlock().unwrap();
+        files.remove_expired_paths(hour, later);
+        assert!(!path.exists());
     }
 }

@@ -91,10 +91,18 @@ impl Job {
         if !self.chosen.contains(&event) && !is_included {
             return Err(format!("`{event}` was not chosen"));
         }
-        let (arrivals, (.., epoch)) = (self.arrivals(event), sender);
+        let (machine, _, epoch) = sender;
+        let could_know = self.arrivals(event).recorded_in.is_some_and(|recorded| {
+            // If both holders are called lost in turn, each leaps without the other's writes.
+            let has_seen = self.ended_on.get(&recorded).is_some_and(|seen| seen.contains(&machine));
+            (recorded..recorded + EPOCH_LEAP).contains(&epoch)
+                && (recorded < EPOCH_LEAP || has_seen)
+        });
+
+        let arrivals = self.arrivals(event);
         let is_first = arrivals.senders.is_empty();
-        let could_know = |recorded: u64| (recorded..recorded + EPOCH_LEAP).contains(&epoch);
-        if !arrivals.senders.insert(sender) || arrivals.recorded_in.is_some_and(could_know) {
+
+        if !arrivals.senders.insert(sender) || could_know {
             return Err(format!("`{event}` arrives again without a reason"));
         }
         match event {

@@ -1,0 +1,63 @@
+//! The results that a new job gets from the nodes of earlier jobs. Does no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::model::files::{Kind, Manifest, ancestors, is_in_or_at};
+use crate::model::id::JobId;
+use crate::model::pipeline::{JobPhase, Lent};
+
+#[derive(Clone, Debug, Default)]
+pub(in crate::client) struct Lending {
+    /// The job that has each path. `None` if a job has deleted the path.
+    pub(in crate::client) sources: BTreeMap<Vec<u8>, Option<JobId>>,
+    /// All results of those jobs.
+    pub(in crate::client) listed: Vec<(JobId, JobPhase, Arc<Manifest>)>,
+    /// The modification time of the newest large file among the lent ones.
+    pub(in crate::client) newest: Option<i64>,
+}
+
+impl Lending {
+    /// Whether the job does without the user's file at this path.
+    pub(in crate::client) fn replaces(&self, path: &[u8]) -> bool {
+        self.sources.contains_key(path)
+    }
+
+    pub(in crate::client) fn lends(&self, path: &[u8]) -> bool {
+        self.sources.get(path).is_some_and(Option::is_some)
+    }
+
+    pub(in crate::client) fn lends_in(&self, folder: &[u8]) -> bool {
+        self.sources.iter().any(|(path, job)| job.is_some() && is_in_or_at(path, folder))
+    }
+
+    /// Names the lent files with as few paths as possible. The job has the files `sent`, and must
+    /// get nothing of the `excluded` paths.
+    pub(in crate::client) fn plan(
+        &self,
+        sent: &Manifest,
+        excluded: &BTreeSet<Vec<u8>>,
+    ) -> Vec<Lent> {
+        let mut plan = Vec::new();
+        for (job, phase, results) in &self.listed {
+            let files = results.entries.iter().filter(|entry| entry.kind != Kind::Folder);
+            let paths = files.map(|entry| entry.path.as_slice());
+            let (lent, unwanted): (Vec<_>, Vec<_>) =
+                paths.filter(|path| sent.find(path).is_none()).partition(|path| {
+                    self.sources.get(*path) == Some(&Some(*job))
+                        && !ancestors(path).any(|above| excluded.contains(above))
+                });
+
+            let mixed: BTreeSet<&[u8]> = unwanted.into_iter().flat_map(ancestors).collect();
+            let mut paths = BTreeSet::new();
+            for path in lent {
+                paths.extend(ancestors(path).take_while(|above| !mixed.contains(above)).last());
+            }
+            if !paths.is_empty() {
+                let paths = paths.into_iter().map(|path| path.to_vec().into()).collect();
+                plan.push(Lent { job: *job, phase: *phase, paths, tasks: Vec::new() });
+            }
+        }
+        plan
+    }
+}

@@ -1,0 +1,71 @@
+//! Tells from their paths which files of a training are useful only together.
+
+use crate::fs::logs::{is_log, is_record};
+use crate::model::files::{ancestors, split};
+
+/// A file of this size takes seconds on a slow connection.
+pub(crate) const LARGE_FILE: u64 = 8_000_000;
+
+/// The words in the names that trainers give to the folder of one checkpoint.
+const STEP_WORDS: [&str; 9] =
+    ["checkpoint", "ck", "ckpt", "epoch", "global", "iter", "iteration", "step", "tmp"];
+
+const SHARD_WORDS: [&[u8]; 4] = [b"distcp", b"rank", b"rng", b"shard"];
+
+/// The folder of the checkpoint to which a file belongs. Logs belong to none.
+pub(crate) fn folder_of(file: &[u8]) -> Option<&[u8]> {
+    let parent = split(file).0;
+    match ancestors(parent).filter(|folder| is_step(folder)).last() {
+        _ if is_log(file) => None,
+        None if is_record(file) => None,
+        step => step.or(Some(parent)),
+    }
+}
+
+/// Whether a folder has a name such as `checkpoint-500` or `global_step500`.
+pub(crate) fn is_step(folder: &[u8]) -> bool {
+    is_numbered(folder) && words(folder).next().is_some() && words(folder).all(is_step_word)
+}
+
+/// The number of the step in a name such as `model-epoch3-rank0.pt`.
+pub(crate) fn step_of(file: &[u8]) -> Option<&[u8]> {
+    let name = split(file).1;
+    let parts: Vec<_> =
+        name.chunk_by(|one, next| one.is_ascii_digit() == next.is_ascii_digit()).collect();
+    parts
+        .windows(2)
+        .find(|pair| words(pair[0]).last().is_some_and(is_step_word))
+        .map(|pair| pair[1])
+}
+
+/// Whether a name has only digits, as the steps of Orbax do.
+pub(crate) fn is_number(path: &[u8]) -> bool {
+    !path.is_empty() && split(path).1.iter().all(u8::is_ascii_digit)
+}
+
+pub(crate) fn is_numbered(path: &[u8]) -> bool {
+    split(path).1.iter().any(u8::is_ascii_digit)
+}
+
+/// Whether a file names the latest checkpoint, as those of DeepSpeed and Megatron do.
+pub(super) fn is_pointer(file: &[u8]) -> bool {
+    split(file).1.starts_with(b"latest")
+}
+
+/// Whether a name says that it is the part of one process, as `shard-0.pt` does.
+pub(super) fn is_shard(path: &[u8]) -> bool {
+    is_numbered(path) && words(path).any(|word| SHARD_WORDS.contains(&word))
+}
+
+/// A path without its digits. It is the same for all steps and for all shards.
+pub(super) fn letters(path: &[u8]) -> Vec<u8> {
+    path.iter().copied().filter(|byte| !byte.is_ascii_digit()).collect()
+}
+
+fn words(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    split(path).1.split(|byte| !byte.is_ascii_alphabetic()).filter(|word| !word.is_empty())
+}
+
+fn is_step_word(word: &[u8]) -> bool {
+    STEP_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known.as_bytes()))
+}

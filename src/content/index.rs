@@ -1,0 +1,283 @@
+//! The index of a project on its user's machine: for each result, the last content that this
+//! machine and a job had in common, and the jobs whose results have not all arrived.
+//!
+//! Several processes append to one file. Each record is a line of CBOR in Base64, so a torn write
+//! spoils no other record. A lost record may cost a needless conflict, but never a file.
+
+pub(super) mod decision;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, BufRead as _, BufReader, Seek as _, SeekFrom, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use data_encoding::BASE64;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_bytes::{ByteBuf, Bytes};
+
+use self::decision::Writer;
+use crate::best_effort;
+use crate::fs::stamp::FileTime;
+use crate::model::cbor;
+use crate::model::files::FileHash;
+use crate::model::order::Order as _;
+use crate::model::results::Results;
+
+/// With more records, the index is rewritten with the latest jobs and files.
+const RECORDS_MAX: usize = 60_000;
+const KEPT_JOBS: usize = 1_000;
+const KEPT_FILES: usize = 20_000;
+
+/// Cheap to clone. All methods block.
+#[derive(Clone, Debug)]
+pub(crate) struct ResultIndex {
+    path: Arc<Path>,
+    known: Arc<Mutex<Known>>,
+}
+
+/// A job whose results go to the project.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct IndexedJob {
+    pub(crate) id: String,
+    /// Without the path of the project.
+    pub(crate) results: Results,
+    /// The jobs with whose results it has started although they had not arrived.
+    pub(crate) continues: BTreeSet<String>,
+    /// For an attached job: the boot and the id of the process that downloads its results.
+    pub(crate) downloader: Option<(String, u32)>,
+    /// Whether nothing is left that could be downloaded.
+    pub(crate) has_arrived: bool,
+    /// Whether new jobs start without the results that have not arrived.
+    pub(crate) is_given_up: bool,
+    /// Whether it has started without the results of the jobs before it.
+    pub(crate) is_fresh: bool,
+}
+
+/// The last version of a path that this machine and a job had in common.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Common {
+    /// The hash and the size. `None` if the job has deleted the file.
+    pub(crate) content: Option<(FileHash, u64)>,
+    /// While the file has this stamp, it need not be read.
+    pub(crate) stamp: Option<(u64, FileTime)>,
+    pub(crate) job: String,
+    /// Whether that job has a newer version, which has not arrived.
+    pub(crate) is_outdated: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Record {
+    Job(IndexedJob),
+    Arrived(String),
+    GivenUp(String),
+    File(ByteBuf, Common),
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    /// The inode of the file, and how many of its bytes and records were read.
+    inode: u64,
+    offset: u64,
+    records: usize,
+    /// Each value has the number of its record.
+    jobs: BTreeMap<String, (usize, IndexedJob)>,
+    files: BTreeMap<ByteBuf, (usize, Common)>,
+}
+
+impl ResultIndex {
+    pub(crate) fn at(path: PathBuf) -> Self {
+        Self { path: path.into(), known: Arc::default() }
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// The jobs in the order of their submission.
+    pub(crate) fn jobs(&self) -> Vec<IndexedJob> {
+        self.read(|known| latest(&known.jobs, KEPT_JOBS).map(|(_, job)| job.clone()).collect())
+    }
+
+    pub(crate) fn has_arrived(&self, job: &str) -> Option<bool> {
+        self.read(|known| Some(known.jobs.get(job)?.1.has_arrived))
+    }
+
+    /// The files with at least so many bytes.
+    pub(crate) fn larger_than(&self, bytes: u64) -> Vec<(ByteBuf, Common)> {
+        self.read(|known| {
+            let files = known.files.iter().map(|(path, (_, common))| (path, common));
+            let large =
+                files.filter(|(_, file)| file.content.is_some_and(|(_, size)| size >= bytes));
+            large.map(|(path, common)| (path.clone(), common.clone())).collect()
+        })
+    }
+
+    /// The common version of a path, and how its job is related to the job with this id.
+    pub(super) fn common(&self, path: &[u8], job: &str) -> Option<(Common, Writer)> {
+        self.read(|known| {
+            let (_, common) = known.files.get(Bytes::new(path))?;
+            let writer = if common.job == job {
+                Writer::Same
+            } else if known.continues(job, &common.job) {
+                Writer::Earlier
+            } else if known.continues(&common.job, job) {
+                if common.is_outdated { Writer::Earlier } else { Writer::Later }
+            } else {
+                Writer::Unrelated
+            };
+            Some((common.clone(), writer))
+        })
+    }
+
+    /// The record is flushed, because a power cut must not hide that results are on a node.
+    pub(crate) fn add_job(&self, job: IndexedJob) {
+        if self.read(|known| known.records > RECORDS_MAX) {
+            best_effort::log("shorten", &self.path, self.shorten());
+        }
+        let written = self.append(&Record::Job(job)).and_then(|file| file.sync_data());
+        best_effort::log("write", &self.path, written);
+    }
+
+    pub(crate) fn set_arrived(&self, job: &str) {
+        if self.has_arrived(job) == Some(false) {
+            self.add(&Record::Arrived(job.to_owned()));
+        }
+    }
+
+    pub(crate) fn give_up(&self, job: &str) {
+        self.add(&Record::GivenUp(job.to_owned()));
+    }
+
+    pub(super) fn set_common(&self, path: &[u8], common: Common) {
+        self.add(&Record::File(path.to_vec().into(), common));
+    }
+
+    fn add(&self, record: &Record) {
+        best_effort::log("write", &self.path, self.append(record).map(drop));
+    }
+
+    fn append(&self, record: &Record) -> io::Result<File> {
+        let mut file = File::options().append(true).open(&self.path).or_else(|_| {
+            let folder = self.path.parent().ok_or(io::ErrorKind::InvalidInput)?;
+            DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+            File::options().append(true).create(true).open(&self.path)
+        })?;
+        file.write_all(record.line().as_bytes())?;
+        Ok(file)
+    }
+
+    fn shorten(&self) -> io::Result<()> {
+        let mut text: String = self.jobs().into_iter().map(|job| Record::Job(job).line()).collect();
+        self.read(|known| {
+            for (path, common) in latest(&known.files, KEPT_FILES) {
+                text += &Record::File(path.clone(), common.clone()).line();
+            }
+        });
+
+        let new = self.path.with_extension(std::process::id().to_string());
+        fs::write(&new, text)?;
+        fs::rename(new, &self.path)
+    }
+
+    fn read<T>(&self, look: impl FnOnce(&Known) -> T) -> T {
+        let mut known = self.known.lock();
+        match known.update(&self.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            updated => best_effort::log("read", &self.path, updated),
+        }
+        look(&known)
+    }
+}
+
+impl Record {
+    fn line(&self) -> String {
+        format!("\n{}\n", BASE64.encode(&cbor::encode(self)))
+    }
+
+    fn parse(line: &[u8]) -> Option<Self> {
+        cbor::decode(&BASE64.decode(line.trim_ascii()).ok()?).ok()
+    }
+}
+
+impl Known {
+    fn continues(&self, later: &str, earlier: &str) -> bool {
+        self.jobs.get(later).is_some_and(|(_, job)| job.continues.contains(earlier))
+    }
+
+    /// Reads the records that were added since the last call.
+    fn update(&mut self, path: &Path) -> io::Result<()> {
+        let found = path.metadata()?;
+        if found.ino() != self.inode || found.len() < self.offset {
+            *self = Self { inode: found.ino(), ..Self::default() };
+        }
+        if found.len() == self.offset {
+            return Ok(());
+        }
+
+        let mut file = BufReader::new(File::open(path)?);
+        file.seek(SeekFrom::Start(self.offset))?;
+        let mut line = Vec::new();
+        while file.read_until(b'\n', &mut line)? > 0 && line.ends_with(b"\n") {
+            self.offset += line.len() as u64;
+            if let Some(record) = Record::parse(&line) {
+                self.apply(record);
+            }
+            line.clear();
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, record: Record) {
+        self.records += 1;
+        match record {
+            Record::Job(job) => _ = self.jobs.insert(job.id.clone(), (self.records, job)),
+            Record::File(path, common) => _ = self.files.insert(path, (self.records, common)),
+            Record::GivenUp(id) => {
+                if let Some((_, job)) = self.jobs.get_mut(&id) {
+                    job.is_given_up = true;
+                }
+            }
+            Record::Arrived(id) => {
+                if let Some((_, job)) = self.jobs.get_mut(&id) {
+                    job.has_arrived = true;
+                }
+            }
+        }
+    }
+}
+
+/// The last `count` values, in the order of their records.
+fn latest<K, V>(all: &BTreeMap<K, (usize, V)>, count: usize) -> impl Iterator<Item = (&K, &V)> {
+    let mut ordered: Vec<_> = all.iter().collect();
+    ordered.order_by_key(|(_, (number, _))| *number);
+    ordered.into_iter().skip(all.len().saturating_sub(count)).map(|(key, (_, value))| (key, value))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_process_reads_on_after_a_torn_write_and_after_a_rewrite() {
+        let folder = tempfile::tempdir().unwrap();
+        let [writer, reader] = [(); 2].map(|()| ResultIndex::at(folder.path().join("new/index")));
+        let deleted = Common { content: None, stamp: None, job: "b".into(), is_outdated: false };
+
+        writer.add_job(IndexedJob { id: "a".into(), ..IndexedJob::default() });
+        File::options().append(true).open(writer.path()).unwrap().write_all(b"\noWN\0").unwrap();
+        assert_eq!(reader.has_arrived("a"), Some(false));
+
+        writer.set_arrived("a");
+        writer.set_common(b"file", deleted.clone());
+        writer.shorten().unwrap();
+        let continues = ["a".to_owned()].into();
+        writer.add_job(IndexedJob { id: "b".into(), continues, ..IndexedJob::default() });
+
+        assert_eq!(reader.has_arrived("a"), Some(true));
+        assert_eq!(reader.common(b"file", "a"), Some((deleted, Writer::Later)));
+    }
+}

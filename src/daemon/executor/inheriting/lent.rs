@@ -1,0 +1,82 @@
+//! Gets the checkpoints that a job's user has not uploaded, because nodes have them.
+
+use super::{Inheriting, Missing, is_in_data, refuse};
+use crate::content::{FetchError, found};
+use crate::model::compat::sentences::Sentence;
+use crate::model::files::is_in_or_at;
+use crate::model::grant::Refusal;
+use crate::model::pipeline::{Lent, Ran};
+use crate::model::text::printable_bytes;
+
+impl Inheriting<'_> {
+    /// Returns the files that the backups of the job have to contain.
+    pub(super) async fn add_lent(&mut self) -> Result<Vec<Vec<u8>>, Refusal> {
+        let command = self.wanted.command;
+        let backup = command.contact_limit.and(command.carried.as_ref());
+        let has_backup = backup.is_some_and(|backup| backup.latest.is_some());
+
+        let mut files = Vec::new();
+        for lent in &self.plan.value().inputs.lent {
+            let job = format!("job {}", lent.job);
+            let listed_before = self.merge.paths();
+            match self.add_lender(lent, &job).await {
+                Ok(added) => files.extend(added),
+                // The node that was lost in an earlier attempt may be the one that has lent the
+                // files.
+                Err(Missing::Away(why) | Missing::Gone(why))
+                    if has_backup && self.merge.paths() == listed_before =>
+                {
+                    self.notices.push(format!("starting from the backup, not from {job}: {why}"));
+                }
+                Err(Missing::Away(why)) => {
+                    let why = Sentence::AwaitsResults.with(format_args!("{job}: {why}"));
+                    return Err(refuse(&why, true));
+                }
+                Err(Missing::Gone(why) | Missing::None(why)) => {
+                    let why =
+                        format!("cannot get the results of {job}: {why}; submit this job again");
+                    return Err(refuse(&why, false));
+                }
+            }
+        }
+        Ok(if backup.is_some() { files } else { Vec::new() })
+    }
+
+    async fn add_lender(&mut self, lent: &Lent, job: &str) -> Result<Vec<Vec<u8>>, Missing> {
+        let mut ranks = lent.tasks.clone();
+        if ranks.is_empty() {
+            ranks = self.locate(lent.job).await?.map_err(Missing::Gone)?;
+        }
+        let nodes = self.announce(&ranks, job)?;
+        self.add_files(lent, &ranks).await.map_err(|error| Missing::after(&error, &nodes))
+    }
+
+    async fn add_files(&mut self, lent: &Lent, ranks: &[Ran]) -> Result<Vec<Vec<u8>>, FetchError> {
+        let first = ranks.last().ok_or_else(|| gone(b"its directory"))?;
+        let mut ends = self.ask(ranks, lent.phase).await?;
+        let manifest = found(&mut ends.0).await?.0.ok_or_else(|| gone(b"its directory"))?;
+        let store = &self.executor.launcher.job_files.store;
+        let store = store.of_results(self.wanted.user, first.node).await?;
+        let results = self.merge.list(manifest, &store, &mut ends).await?;
+        if let Some(path) = lent.paths.iter().find(|path| results.find(path).is_none()) {
+            return Err(gone(path));
+        }
+
+        let counts = |path: &[u8]| {
+            lent.paths.iter().any(|lent| is_in_or_at(path, lent) || is_in_or_at(lent, path))
+                && results.find(path).is_some()
+                && self.given.find(path).is_none()
+                && !is_in_data(self.wanted, path)
+        };
+        let paths = results.entries.iter().map(|entry| entry.path.to_vec());
+        let added = paths.filter(|path| counts(path)).collect();
+        // The results of the jobs in `--after` are newer, and were added before.
+        let needed = self.merge.add(self.sources.len(), &results, counts, |_| true);
+        self.fetch((results, needed), ranks, &store, &mut ends).await?;
+        Ok(added)
+    }
+}
+
+fn gone(path: &[u8]) -> FetchError {
+    FetchError::Refused(format!("{} is gone", printable_bytes(path)))
+}

@@ -1,0 +1,96 @@
+//! A failure, a rerun or an old copy does not pass for a good result.
+
+use super::{Desk, has};
+use crate::support::{on_all_nodes, skipped};
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_rerun_of_one_element_does_not_stand_for_the_others() {
+    let desk = Desk::new(&[("job.sh", "echo element $SLURM_ARRAY_TASK_ID; test -e mended")]).await;
+    desk.run("gpuvine submit -J sweep --array 1-2 -o ../log sh job.sh; ! gpuvine wait sweep").await;
+    desk.run("touch mended; gpuvine wait $(gpuvine rerun sweep.1)").await;
+
+    let left = "sweep still lacks element 2; to repeat that: gpuvine rerun sweep\n";
+    has(&desk.ends(1, "gpuvine wait sweep").await, left);
+    has(&desk.run("! gpuvine submit --after sweep true").await, left);
+
+    desk.run("gpuvine rerun sweep; gpuvine wait sweep").await;
+    assert_eq!(desk.run("grep -c ^element ../log").await, "4\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn the_output_file_has_the_attempts_that_its_machine_has_missed() {
+    let mut desk = Desk::with_desktop(&[("job.sh", "echo attempt $GPUVINE_ATTEMPT; false")]).await;
+    let job = desk.run("gpuvine submit -qH -J a --retries 2 -o ../log sh job.sh").await;
+    desk.mesh.nodes[2].kill().await.unwrap();
+
+    let desktop = &desk.mesh.nodes[3];
+    desktop.output(&["release", job.trim()]).await.unwrap();
+    desktop.output(&["wait", job.trim()]).await.unwrap_err();
+    desk.mesh.nodes[2].start(None).await.unwrap();
+
+    desk.ends(1, "gpuvine wait a").await;
+    assert_eq!(desk.run("grep ^attempt ../log").await, "attempt 1\nattempt 2\nattempt 3\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_later_success_does_not_confirm_what_a_failed_job_has_deleted() {
+    let desk = Desk::new(&[("runs/best.pt", ""), ("runs/old", "")]).await;
+    desk.run(
+        "gpuvine submit -H -J good --out-shared runs rm runs/old
+        ! gpuvine run --out-shared runs sh -c 'rm runs/best.pt; false'
+        gpuvine release good; gpuvine wait good",
+    )
+    .await;
+    assert_eq!(desk.run("ls runs").await, "best.pt\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn old_and_deleted_files_are_named_before_the_start() {
+    let desk = Desk::new(&[("db/a", "")]).await;
+    desk.run("gpuvine run -J first touch new; gpuvine pull first; rm new").await;
+    has(&desk.run("gpuvine run --after first true").await, "although you have deleted it here");
+
+    desk.run("gpuvine submit -H --node alpha --out-shared db true").await;
+    assert_eq!(
+        desk.run("gpuvine run -q cat db/a").await,
+        "gpuvine: the job gets db/ as it is here, but your jobs share it on alpha; for their \
+         latest files, use --out-shared\n"
+    );
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn the_index_of_git_has_its_checksum_after_an_edit() {
+    if !on_all_nodes("git") {
+        return skipped("a test of git in a job: it needs git");
+    }
+    let job = "until grep -q second code && git ls-files -v code | grep -q ^H; do sleep 0.1; done
+        head -c -20 .git/index | sha1sum | grep $(tail -c 20 .git/index | od -v -An -tx1 | tr -d ' \n')";
+    let desk = Desk::new(&[("job.sh", job)]).await;
+    desk.run(
+        "git init -q; git add .; git -c user.name=a -c user.email=a@b commit -qm a
+        gpuvine submit -J a sh job.sh; echo second >code
+        until gpuvine sync a; do sleep 0.1; done; gpuvine wait a",
+    )
+    .await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn an_array_may_have_more_results_than_its_home_remembers_tasks() {
+    let desk = Desk::new(&[("runs/0", "")]).await;
+    let submit =
+        "gpuvine submit -J a --array 1-2500 --out runs sh -c ': >runs/$SLURM_ARRAY_TASK_ID'";
+    desk.run(&format!("{submit}; gpuvine wait a")).await;
+    assert_eq!(desk.run("ls runs | wc -l").await, "2501\n");
+    desk.mesh.stop().await.unwrap();
+}
