@@ -50,7 +50,8 @@ impl Node {
                 if record.is_final() { self.replicas.replica(job) } else { self.open_replica(job) };
             held.is_some_and(|held| held.secret == replica.secret)
         };
-        let is_final = record.is_final() && self.may_run_tasks(from);
+        // A final record has no mandate. Its submitter could have signed one.
+        let is_final = record.is_final() && (from == replica.origin || self.may_run_tasks(from));
         rights.may_speak_for(from, record.spec.submitter(), &record.spec.owner)
             && self.is_origin_true(from, job, replica, &record)
             && (is_mandated || is_final || is_known() || is_same_user())
