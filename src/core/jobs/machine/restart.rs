@@ -124,7 +124,8 @@ impl Entry {
         if self.gone_at().is_some_and(|at| at <= now) {
             return self.contact_limit().map(lost);
         }
-        if is_expelled && !must_be_gone && self.contact_limit().is_none() {
+        let is_last_attempt = self.record.cancelled || self.contact_limit().is_none();
+        if is_expelled && !must_be_gone && is_last_attempt {
             return Some(Outcome::Lost { why: EXPELLED.into() });
         }
         let is_given_up =
