@@ -199,6 +199,8 @@ impl World {
             let own = own.filter(|it| can_change(&it.holders)).cloned().map(Box::new);
             let holds = latest.is_some_and(|it| it.holders.nodes.contains(&machine.id));
             let held = register(index).and_then(Register::replica).filter(|_| holds);
+            // A standby that has missed the arrival of a third holder waits for that call, too.
+            let held = held.filter(|it| can_change(&it.holders));
             records.extend(own.into_iter().chain(held.and_then(record)).map(|it| (index, it)));
         }
         records
