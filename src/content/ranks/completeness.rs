@@ -95,11 +95,14 @@ pub(super) fn judge<'a>(
     for series in checkpoints.chunk_by(|one, next| series_of(one.0) == series_of(next.0)) {
         let fullest = series.iter().rev().max_by_key(|(_, checkpoint)| checkpoint.all.names.len());
         let Some((_, model)) = fullest else { continue };
+        let ranks: BTreeSet<_> = series.iter().flat_map(|(_, step)| step.shard_writers()).collect();
         let mut has_successor = false;
 
         for (folder, checkpoint) in series.iter().rev() {
-            let lacks_node =
-                checkpoint.lacks_node(folder, (series.len() > 1).then_some(model), &job);
+            // No step is whole if one node has deleted the old one before another writes the new.
+            let lacks_node = is_step(folder)
+                && (1..ranks.len()).contains(&checkpoint.shard_writers().len())
+                || checkpoint.lacks_node(folder, (series.len() > 1).then_some(model), &job);
             let is_at_rest = !checkpoint.is_busy() && !job.lacks_part;
             let may_be_deleted = phase != JobPhase::Succeeded || removed.contains(folder);
             if lacks_node && has_successor && is_at_rest && is_step(folder) && may_be_deleted {
@@ -212,6 +215,11 @@ impl<'a> Checkpoint<'a> {
         groups.filter(|group| group.iter().any(|file| file.size >= Some(least))).collect()
     }
 
+    /// The ranks that have written a file which is named like a shard.
+    fn shard_writers(&self) -> BTreeSet<usize> {
+        self.written.iter().filter(|file| is_shard(file.name)).map(|file| file.rank).collect()
+    }
+
     fn torch_shards(&self) -> impl Iterator<Item = &Written<'a>> {
         self.written.iter().filter(|file| file.name.ends_with(b".distcp"))
     }
@@ -274,8 +282,9 @@ impl<'a> Checkpoint<'a> {
             });
         }
 
-        // A node that is one save behind has written a whole interval before the others, and at
-        // least one interval after the start. It catches up in less than that interval.
+        // A node that is one save behind has written a whole interval before the others, and
+        // catches up in less than that. A file from the start is a save only if its name says so.
+        let has_shard_names = self.shard_writers().len() > 1;
         job.phase != JobPhase::Stopped
             && !is_step(folder)
             && !is_number(folder)
@@ -284,7 +293,7 @@ impl<'a> Checkpoint<'a> {
                 let last = writes.values().copied().max().unwrap_or(0);
                 let gap = last.saturating_sub(first);
                 gap > SAME_STEP.max(job.until.saturating_sub(last))
-                    && gap / 2 < first.saturating_sub(job.started)
+                    && (has_shard_names || gap / 2 < first.saturating_sub(job.started))
             })
     }
 

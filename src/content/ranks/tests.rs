@@ -72,6 +72,7 @@ fn a_new_step_counts_when_each_node_has_its_part() {
     check(Failed, given, ["step2/s0@20", "step2/s1@20!"], "~step2");
     check(Failed, given, ["step2/s0@20", "step2/s1@99"], "step2/s0@20 step2/s1@99");
     check(Failed, "", ["step1/shard0@20", ""], "~step1");
+    check(Stopped, "", ["step2/shard0@30", "step1/shard1@20"], "~step1 ~step2");
     check(Succeeded, given, ["step2/s0@20", ""], "step2/s0@20");
 }
 
@@ -88,6 +89,7 @@ fn shards_that_are_overwritten_are_those_of_one_step() {
     check(Running, "", ["d/s0@80", "d/s1@70"], "d/s0@80 d/s1@70");
     check(Stopped, "", ["d/s0@99", "d/s1@90"], "d/s0@99 d/s1@90");
     check(Failed, "", ["d/s0@99", "d/s1@11"], "d/s0@99 d/s1@11");
+    check(Failed, "", ["d/shard0@99", "d/shard1@11"], "~d");
 }
 
 #[test]
