@@ -304,11 +304,16 @@ def place_is_missing(claim):
 
 
 def folder_has_stayed_elsewhere(claim):
-    """A job has replaced the file by a directory, and this machine does not get its results."""
-    versions = claim.lab.references[claim.job.user].versions[claim.words["unit"]]
+    """A job has made a directory with the name of a file here, and has not deleted this copy of the
+    file: the copy was not sent, or this machine does not get the job's results."""
+    unit = claim.words["unit"]
+    versions = claim.lab.references[claim.job.user].versions[unit]
     folders = [version for version in versions if version.value == "folder"]
     return any(
-        version.writer.machine != claim.job.machine or not version.comes_home for version in folders
+        version.writer.machine != claim.job.machine
+        or not version.comes_home
+        or places_in(unit) & claim.lab.left_out_by_rules(version.writer)
+        for version in folders
     )
 
 
