@@ -167,6 +167,13 @@ impl JobRecord {
         running.map(|batch| batch.id)
     }
 
+    /// Takes the batches that have ended out of a stored record of an array.
+    pub(in crate::core::jobs) fn drop_batches(&mut self, has_ended: impl Fn(JobId) -> bool) {
+        if let Some(progress) = &mut self.progress {
+            progress.running.retain(|batch| !has_ended(batch.id));
+        }
+    }
+
     /// Whether this is a batch that runs only the element at this position.
     pub(in crate::core::jobs) fn is_running_only(&self, position: u32) -> bool {
         self.spec.batch.as_ref().is_some_and(|batch| {

@@ -65,6 +65,8 @@ impl Jobs {
         }
         // The cancellation is repeated after a restart, until the home has it.
         record.cancelled |= was_cancelled;
+        // The end of a batch may arrive before an older record of its array.
+        record.drop_batches(|batch| self.jobs.get(&batch).is_some_and(|known| known.recorded));
         self.supersede(&record, out);
         self.insert_unconfirmed(record);
     }
