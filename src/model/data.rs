@@ -99,6 +99,13 @@ impl JobData {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DataId(pub u64);
 
+impl DataId {
+    /// Names the results of earlier jobs that are on a node. That node has them without saying so.
+    pub(crate) fn of_results_on(node: super::id::NodeId) -> Self {
+        FileHash(node.0).into()
+    }
+}
+
 impl From<FileHash> for DataId {
     fn from(manifest: FileHash) -> Self {
         Self(manifest.0.first_chunk().map_or(0, |start| u64::from_be_bytes(*start)))

@@ -4,8 +4,8 @@
 //! the nodes with the smallest cards that suffice, it picks the one with the fewest GPUs left over,
 //! and there GPUs that are close to each other (`closeness.rs`).
 //! Ties go to the smaller node id, so that
-//! equal directories give equal results. A node that has the data of the task comes before all
-//! others: to get it may take hours.
+//! equal directories give equal results. A node that has the data of the task, or the checkpoint
+//! from which it resumes, comes before all others: to get those may take hours.
 //!
 //! A task that may share a GPU gets one that others share already, and of these the one with the
 //! least memory left that suffices. Only if there is none, it gets a part of a free one.
@@ -49,6 +49,7 @@ use self::names::matches_gpu;
 pub use self::names::matches_model;
 use crate::model::card::card_memory;
 use crate::model::compat::features::Feature;
+use crate::model::data::DataId;
 use crate::model::id::{GpuUuid, Incarnation, LeaseSeq, NodeId};
 use crate::model::report::{Gpu, GpuHealth, NodeState, Report};
 use crate::model::request::{Best, Need};
@@ -200,7 +201,10 @@ fn fit<'a>(
     }
     let (mut gpus, wanted) = usable(need, report);
     let taken = |gpu: &Gpu| taken(report.node, &gpu.uuid);
-    let has = |data| report.data.as_ref().is_some_and(|known| known.contains(data));
+    let has = |data: &DataId| {
+        *data == DataId::of_results_on(report.node)
+            || report.data.as_ref().is_some_and(|known| known.contains(data))
+    };
     let lacks = need.data.iter().filter(|data| !has(data)).count();
     if need.shared {
         let (crowd, memory, gpus) = choose_shared(need, gpus, wanted, taken)?;

@@ -3,7 +3,6 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::model::data::DataId;
 use crate::model::report::LeaseView;
 use crate::model::report::testing::{gpu, lease, report};
 
@@ -230,6 +229,15 @@ fn a_node_with_the_data_comes_first_but_nobody_waits_for_it() {
     assert_eq!(chosen(&[&small, &half]), Some(half.node));
     // The node with the data is busy.
     assert_eq!(chosen(&[&small, &with(3, 0, &data)]), Some(small.node));
+}
+
+#[test]
+fn the_node_with_the_checkpoint_comes_first() {
+    let small = report(1, vec![gpu("a", "A100", 80)]);
+    let large = report(2, ["b", "c"].map(|uuid| gpu(uuid, "A100", 80)).into());
+    let resuming = Need { data: vec![DataId::of_results_on(large.node)], ..need(1) };
+    assert_eq!(node_of(place(&need(1), &[&small, &large], NONE)), Some(small.node));
+    assert_eq!(node_of(place(&resuming, &[&small, &large], NONE)), Some(large.node));
 }
 
 #[test]
