@@ -31,9 +31,12 @@ pub(crate) mod user;
 pub(crate) mod when;
 
 use std::fs::{File, TryLockError};
-use std::path::PathBuf;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
 
 pub(crate) use self::error::{Error, ErrorKind, explain_numbers};
+use crate::content::hash;
+use crate::content::index::ResultIndex;
 use crate::model::time::Duration;
 
 /// Time between two tries to take a lock. A thread that waited for it would block Ctrl-C.
@@ -43,6 +46,12 @@ const LOCK_AGAIN: Duration = Duration::from_millis(20);
 fn state_home() -> PathBuf {
     let named = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|it| it.is_absolute());
     named.unwrap_or_else(|| std::env::home_dir().unwrap_or_else(|| "/".into()).join(".local/state"))
+}
+
+/// The index of the project in this folder.
+pub(crate) fn index_of(root: &Path) -> ResultIndex {
+    let name = hash(root.as_os_str().as_bytes()).to_string();
+    ResultIndex::at(state_home().join("gpuvine-results").join(&name[..32]))
 }
 
 /// Waits for the exclusive lock of a file. On a file system without locks, it returns at once.

@@ -25,6 +25,7 @@ pub(crate) mod index;
 mod inherit;
 mod link;
 mod listing;
+mod overlay;
 mod pack;
 mod parallel;
 mod private_folders;
@@ -57,6 +58,7 @@ pub(crate) use self::fetch::{Fetch, FetchError, ask, found, in_time, while_wante
 pub(crate) use self::hashing::hash_start;
 pub(crate) use self::inherit::{Clash, Inherited, Merge};
 pub(crate) use self::listing::Listing;
+pub(crate) use self::overlay::{Overlay, later_edits};
 pub(crate) use self::pack::{INDEX_MAX, ITEMS_MAX, Index, Item, PACK, Packed, packed_bytes};
 pub(crate) use self::parallel::{map_each, map_parallel};
 pub(crate) use self::private_folders::PrivateFolders;

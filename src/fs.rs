@@ -7,4 +7,5 @@ pub(crate) mod permits;
 pub(crate) mod read_ahead;
 pub(crate) mod space;
 pub(crate) mod stamp;
+pub(crate) mod walk;
 pub(crate) mod writeback;

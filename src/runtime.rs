@@ -40,8 +40,10 @@ pub(crate) use self::protocol::SharedPathMount;
 pub(crate) use self::protocol::Start;
 pub(crate) use self::storage::archive::{Files, Kept, Limits, Notice, Outputs, Record, Removal};
 pub(crate) use self::storage::caches::{InUse, UserFolder};
+pub(crate) use self::storage::change_records::ChangeRecord;
+pub(crate) use self::storage::changes::{Change, TaskChanges};
 pub(crate) use self::storage::copies::{
-    Copies, DEPTH_MAX, GIT, Given, NO_FILE, Placed, Project, Replaced, modified, remove_bytecode,
+    Copies, GIT, Given, NO_FILE, Placed, Project, Replaced, modified, remove_bytecode,
 };
 pub(crate) use self::storage::data::{DataFolder, Download};
 pub(crate) use self::storage::keeping::{Keeping, Left, Owed, ResultsState};

@@ -14,12 +14,13 @@ use crate::api::Code;
 use crate::api::client::Client;
 use crate::api::disk::{Delivered, DiskItem, DiskKind, DiskQuery, DiskTask, Disks};
 use crate::api::{JobStatus, JobView};
+use crate::client::index_of;
 use crate::client::job::JobOptions;
 use crate::client::pipeline::arrival::shared_paths;
 use crate::client::pipeline::registry::Registry;
 use crate::client::progress::Notice;
 use crate::client::project::Project;
-use crate::client::results::{differing_ranks, index_of, is_complete};
+use crate::client::results::{differing_ranks, is_complete, missing_part};
 use crate::client::task_files::{TaskFiles, not_copied, received};
 use crate::content::{Destination, Guard, Receipt, Selection};
 use crate::model::array::Array;
@@ -65,6 +66,8 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         has_shared: false,
         has_more: false,
         is_indexed: false,
+        has_ranks: known.as_ref().is_some_and(|job| job.gang.is_some()),
+        attempt: known.as_ref().map(|job| Attempt(job.attempt)),
         service: known
             .as_ref()
             .filter(|job| job.details.service.is_some())
@@ -73,6 +76,17 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         printer,
         sum: Receipt::default(),
     };
+    if let Some(job) = &known
+        && pull.has_ranks
+        && pull.has_ended
+        && to.is_none()
+        && client.is_any_node_away(job).await
+    {
+        // The shards of the other nodes would be mixed with those of an older checkpoint.
+        let error = Code::NoResults.error(format!("not all nodes of job {} are up", job.id));
+        let all = ShellCommand::new("gpuvine pull --all").arg(&job.id);
+        return Err(error.hint(format!("to get what the others have: {all} --to DIR")).into());
+    }
     let shared = match &known {
         Some(job) => Box::pin(pull.shared(job)).await?,
         None => None,
@@ -129,7 +143,9 @@ async fn own_files(text: &str, pull: &mut Pull<'_>) -> Result<bool, Failure> {
     if !first.is_batch && first.wanted.is_some() && !pull.wants_all {
         tasks.retain(|(.., task)| attempt_of(task) == attempt_of(first));
     }
-    pull.is_indexed = !first.is_batch && tasks.len() == 1;
+    let is_last =
+        pull.attempt.map_or(disks.silent.is_empty(), |last| attempt_of(first) == Some(last));
+    pull.is_indexed = is_last && !pull.has_ranks && tasks.len() == 1;
     pull.job.clone_from(job);
     let joined = Box::pin(pull.all_nodes(first)).await;
     if joined.is_some() {
@@ -200,6 +216,9 @@ struct Pull<'a> {
     has_more: bool,
     /// Whether the files come from the job's last attempt alone, and so belong into the index.
     is_indexed: bool,
+    /// Whether the job has run on several nodes, and its last attempt if it is known.
+    has_ranks: bool,
+    attempt: Option<Attempt>,
     /// The name of the job, if it is a service.
     service: Option<String>,
     client: &'a Client,
@@ -271,7 +290,7 @@ impl Pull<'_> {
         let wanted = task.wanted.as_ref()?;
         let (home, job) = self.client.find(&self.job).await.ok()?;
         job.gang.as_ref()?;
-        if self.client.is_node_away(&job).await
+        if self.client.is_any_node_away(&job).await
             || !self.client.has_only(Release::V0_4).await.ok()?
         {
             return None;
@@ -396,7 +415,9 @@ impl Pull<'_> {
             notice.during_transfer(&what, destination.left.subscribe(), get).await?;
         destination.sync()?;
         if self.is_indexed && self.has_ended {
-            index.set_arrived(&self.job);
+            if missing_part(self.has_ranks, &left_out).is_none() {
+                index.set_arrived(&self.job);
+            }
             differing_ranks(&destination).inspect(|note| self.printer.message(note));
         }
 

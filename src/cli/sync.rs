@@ -14,7 +14,7 @@ use super::exit::{Exit, Failure};
 use super::forward::job_ended;
 use super::output::Printer;
 use crate::api::client::Client;
-use crate::api::{Code, JobStatus, messages};
+use crate::api::{Code, messages};
 use crate::client::edits::{Source, Syncer};
 use crate::client::job::JobOptions;
 use crate::client::progress::Notice;
@@ -75,17 +75,20 @@ pub(super) async fn run(
     }
     let mut syncer = Syncer::new(source, watch);
     let mut report = Report::new(printer, false);
-    if job.state == JobStatus::Running || job.array.is_some() {
-        let mut notice = Notice::new(printer, false);
-        let what = || format!("sending your edits to job {id}");
-        let synced = notice.during(what, Box::pin(syncer.send([client, &home], &job))).await?;
+    let mut notice = Notice::new(printer, false);
+    let what = || format!("sending your edits to job {id}");
+    if let Some(synced) =
+        notice.during(what, Box::pin(syncer.send_once([client, &home], &job))).await?
+    {
         report.warn(&synced, &syncer, id);
         report.summarize(&synced, id)?;
         if !watch {
-            return Ok(if synced.skipped.is_empty() { Exit::Done } else { Exit::Failed });
+            synced.unstored.iter().for_each(|why| report.warn_of_restart(why, id));
+            let is_all = synced.skipped.is_empty() && synced.unstored.is_none();
+            return Ok(if is_all { Exit::Done } else { Exit::Failed });
         }
     } else if !watch {
-        let told = Code::NoFiles.error(format!("only a running job takes edits: {state}"));
+        let told = Code::NoFiles.error(format!("job {id} takes edits once it runs"));
         return Err(told.hint(format!("to wait for its start: gpuvine sync --watch {id}")).into());
     }
     printer.message(&format!("watching {}; press Ctrl-C to stop", syncer.source.root.display()));

@@ -1,11 +1,13 @@
-//! Sends the edits in a project to a running job. The node keeps all state, so any process can
-//! continue where another has stopped.
+//! Sends the edits in a project to the running tasks of a job, and to its home for its next start.
+//! The nodes keep the versions, so any process can continue where another has stopped.
 
+mod stored;
 mod task;
 mod watcher;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use tokio::time::timeout;
 
@@ -14,15 +16,16 @@ use self::watcher::Watcher;
 use super::Error;
 use super::history::Submission;
 use super::job::JobOptions;
+use super::progress::TRY_AGAIN;
 pub(crate) use super::project::editable::Source;
 use super::project::editable::{Editable, Memory, path_of};
 use super::project::{NO_PROJECT, Project};
 use super::task_files::TaskFiles;
 use crate::api::client::{Client, Edited};
-use crate::api::{Code, JobView, NodeView};
+use crate::api::{Code, JobStatus, JobView, NodeView};
 use crate::content::edits::Returned;
 use crate::model::compat::features::Release;
-use crate::model::edits::Skipped;
+use crate::model::edits::{Applied, Skipped};
 use crate::model::files::{Entry, Kind, Manifest};
 use crate::model::id::split_element;
 use crate::model::text::printable_bytes;
@@ -31,6 +34,9 @@ use crate::{clock, spawn};
 
 /// How long the next edit may wait for the report of the last one.
 const REPORTED_WITHIN: Duration = Duration::from_secs(2);
+
+/// How long a single `sync` tries to reach the home. A watcher tries again in its next round.
+const STORED_WITHIN: Duration = Duration::from_secs(15);
 
 impl Source {
     /// The project that a job with these options would get.
@@ -67,13 +73,27 @@ pub(crate) struct Synced {
     pub(crate) deleted: usize,
     /// By their paths from the top of the project.
     pub(crate) skipped: BTreeMap<Vec<u8>, Skipped>,
+    /// Why the job would lack the edits after a restart, although its tasks have them.
+    pub(crate) unstored: Option<String>,
+}
+
+impl Synced {
+    fn add(&mut self, applied: Applied) {
+        self.written = self.written.max(applied.written);
+        self.bytes = self.bytes.max(applied.bytes);
+        self.deleted = self.deleted.max(applied.deleted);
+        self.skipped.extend(applied.skipped.into_iter().map(|(path, why)| (path.into_vec(), why)));
+    }
 }
 
 /// Sends the edits of one project to one job.
 pub(crate) struct Syncer {
     pub(crate) source: Source,
-    /// One for each node of the job.
+    /// One for each node of the job, while it runs.
     tasks: Vec<Task>,
+    /// What the home has for the next start, and whether it can keep edits at all.
+    stored: Task,
+    can_store: bool,
     /// The attempt whose nodes were checked.
     attempt: Option<u64>,
     /// The results of that attempt, for each of its nodes, and those of earlier ones.
@@ -92,6 +112,8 @@ impl Syncer {
             watcher: watches.then(|| Watcher::new(&source.root)),
             source,
             tasks: Vec::new(),
+            stored: Task::default(),
+            can_store: true,
             attempt: None,
             results: Vec::new(),
             earlier_results: Returned::default(),
@@ -110,53 +132,110 @@ impl Syncer {
 
     /// The folder of the project in which the job has started.
     pub(crate) fn start(&self) -> &[u8] {
-        self.tasks.first().map_or(&[], |task| task.state.start.as_slice())
+        &self.tasks.first().unwrap_or(&self.stored).state.start
     }
 
-    /// Sends what has changed to a job that runs.
+    /// Like [`Self::send`], but tries again for a while if the job's home cannot store the edits,
+    /// for example because the job has started meanwhile.
+    pub(crate) async fn send_once(
+        &mut self,
+        [client, home]: [&Client; 2],
+        job: &JobView,
+    ) -> Result<Option<Synced>, Error> {
+        let mut job = job.clone();
+        let mut earlier: Option<Synced> = None;
+        let mut first_failure = None;
+        loop {
+            let mut sent = Box::pin(self.send([client, home], &job)).await;
+            if let Some(earlier) = earlier.take() {
+                sent = Ok(Some(match sent {
+                    Ok(Some(later)) => Synced { unstored: later.unstored, ..earlier },
+                    Ok(None) if job.state.is_ended() => Synced { unstored: None, ..earlier },
+                    _ => earlier,
+                }));
+            }
+            let may_mend = match &sent {
+                Ok(synced) => synced.as_ref().is_some_and(|synced| synced.unstored.is_some()),
+                Err(failure) => {
+                    let is_of_home =
+                        [Code::NoAnswer, Code::NotCopied].map(|code| failure.error.is(code));
+                    job.state == JobStatus::Waiting && is_of_home.contains(&true)
+                }
+            };
+            if !may_mend
+                || clock::now().since(*first_failure.get_or_insert_with(clock::now))
+                    >= STORED_WITHIN
+            {
+                return sent;
+            }
+
+            earlier = sent.ok().flatten();
+            tokio::time::sleep(TRY_AGAIN).await;
+            job = home.until_answered(async |home| home.job(&job.id).await).await?;
+        }
+    }
+
+    /// Sends what has changed. `None` if the job takes no edits at present.
     pub(crate) async fn send(
         &mut self,
         [client, home]: [&Client; 2],
         job: &JobView,
-    ) -> Result<Synced, Error> {
-        let ids: Vec<String> = match &job.gang {
-            Some(gang) => {
-                let running = (0_u32..).zip(&gang.tasks).filter(|(_, task)| !task.state.is_ended());
-                running.map(|(rank, _)| format!("{}.{rank}", job.id)).collect()
+    ) -> Result<Option<Synced>, Error> {
+        let ids = match job.state {
+            JobStatus::Waiting if job.array.is_none() => {
+                self.end_attempt();
+                let is_unknown = self.stored.seen.is_empty();
+                if !self.can_store || is_unknown && !self.ask_home(home, job).await? {
+                    return Ok(None);
+                }
+                Vec::new()
             }
-            None => vec![job.id.clone()],
+            _ if job.state == JobStatus::Running || job.array.is_some() => running_tasks(job),
+            _ => return Ok(None),
         };
-        if self.attempt != Some(job.attempt) {
-            check_nodes(client, job).await?;
-            self.attempt = Some(job.attempt);
-            for results in self.results.drain(..) {
-                self.earlier_results.add(&results.encode());
-            }
+        if job.state != JobStatus::Waiting && ids.is_empty() {
+            return Ok(None);
         }
+        if !ids.is_empty() && self.attempt != Some(job.attempt) {
+            check_nodes(client, job).await?;
+            self.end_attempt();
+            self.attempt = Some(job.attempt);
+        }
+
         let files: Vec<_> = ids.iter().map(|id| TaskFiles::new(home, id)).collect();
-        self.tasks.resize_with(files.len(), Task::default);
+        self.tasks.resize_with(files.len(), || Task::with_edits(self.stored.seen.clone()));
         for (task, files) in self.tasks.iter_mut().zip(&files) {
             task.refresh(files).await?;
         }
         self.check_project(job)?;
         let (project, mut changes) = self.scan(&job.id).await?;
         self.leave_out_results(&mut changes, &files).await?;
+
         let mut synced = Synced::default();
         for ((task, files), changes) in self.tasks.iter_mut().zip(&files).zip(changes) {
-            if changes == Manifest::default() {
-                continue;
+            if changes != Manifest::default() {
+                let offered = (self.source.root.as_path(), changes, &project.private_folders);
+                synced.add(task.offer(offered, self.source.bytes_max, files).await?);
             }
-            let offered = (self.source.root.as_path(), changes, &project.private_folders);
-            let applied = task.offer(offered, self.source.bytes_max, files).await?;
-            synced.written = synced.written.max(applied.written);
-            synced.bytes = synced.bytes.max(applied.bytes);
-            synced.deleted = synced.deleted.max(applied.deleted);
-            let skipped = applied.skipped.into_iter();
-            synced.skipped.extend(skipped.map(|(path, why)| (path.into_vec(), why)));
+            task.seen.update(&project, &synced.skipped);
         }
-        synced.skipped.extend(project.held_back);
+
+        let project = Arc::new(project);
+        match Box::pin(self.store(home, job, &project, &files, &mut synced)).await {
+            Err(error) if files.is_empty() => return Err(error),
+            stored => synced.unstored = stored.err().map(|failure| failure.error.message),
+        }
+        synced.skipped.extend(project.held_back.clone());
         self.report(home, job).await;
-        Ok(synced)
+        Ok(Some(synced))
+    }
+
+    fn end_attempt(&mut self) {
+        self.attempt = None;
+        self.tasks.clear();
+        for results in self.results.drain(..) {
+            self.earlier_results.add(&results.encode());
+        }
     }
 
     /// Removes downloaded results from the changes for each task but the one that has made them.
@@ -186,8 +265,10 @@ impl Syncer {
     /// Refuses another project, which would replace all files of the job.
     fn check_project(&self, job: &JobView) -> Result<(), Error> {
         let Source { root, is_chosen, .. } = &self.source;
-        let other = self.tasks.iter().map(|task| &task.state.root).find(|it| path_of(it) != root);
-        let Some(other) = other.filter(|_| !is_chosen) else { return Ok(()) };
+        let other = &self.tasks.first().unwrap_or(&self.stored).state.root;
+        if *is_chosen || path_of(other) == root {
+            return Ok(());
+        }
         let other =
             if other.is_empty() { "another directory".into() } else { printable_bytes(other) };
         let told = format!("job {} has the project in {other}, not {}", job.id, root.display());
@@ -198,6 +279,7 @@ impl Syncer {
     async fn scan(&mut self, job: &str) -> Result<(Editable, Vec<Manifest>), Error> {
         let source = self.source.clone();
         let tasks = std::mem::take(&mut self.tasks);
+        let stored = std::mem::take(&mut self.stored);
         let (memory, mut watcher) = (self.memory.take(), self.watcher.take());
         let whole_job = split_element(job).map_or(job, |(array, _)| array).to_owned();
         let began = clock::now();
@@ -206,19 +288,19 @@ impl Syncer {
                 let submission = Submission::read(&whole_job).unwrap_or_default();
                 Memory::of(&source.root, &submission.rule_files)
             });
-            let none = Task::default();
-            let Task { state, common, .. } = tasks.first().unwrap_or(&none);
+            let Task { state, common, .. } = tasks.first().unwrap_or(&stored);
             let read = Editable::read(&source, state, common, &mut memory).map(|project| {
                 if let Some(watcher) = &mut watcher {
                     watcher.watch(&project.folders, &project.left_out);
                 }
-                let changes = tasks.iter().map(|task| project.changes(&task.common)).collect();
+                let changes =
+                    tasks.iter().map(|task| project.changes(&task.common, &task.seen)).collect();
                 (project, changes)
             });
-            (tasks, Some(memory), watcher, read)
+            (tasks, stored, Some(memory), watcher, read)
         });
         let read;
-        (self.tasks, self.memory, self.watcher, read) =
+        (self.tasks, self.stored, self.memory, self.watcher, read) =
             scan.await.map_err(std::io::Error::other)?;
         self.scan_time = clock::now().since(began);
         read
@@ -226,7 +308,7 @@ impl Syncer {
 
     /// Tells the home when the job's code was changed, for `gpuvine show`.
     async fn report(&mut self, home: &Client, job: &JobView) {
-        let edited = self.tasks.iter().find_map(|task| task.state.edited);
+        let edited = self.tasks.iter().chain([&self.stored]).find_map(|task| task.state.edited);
         if let Some((first, last)) = edited.filter(|_| edited != self.reported) {
             let times = Edited { first: first.to_string(), last: last.to_string() };
             // A home of 0.2 does not know this request. After other errors, the next round asks.
@@ -244,6 +326,13 @@ async fn report_to_server(client: &Client, job: &JobView, times: &Edited) -> Res
     let nodes = client.nodes().await?;
     let Some(server) = nodes.into_iter().find(|node| node.name == job.home) else { return Ok(()) };
     Ok(client.of_home(server.id).keep_edited(&job.id, times).await?)
+}
+
+/// The ids of the tasks that take edits.
+fn running_tasks(job: &JobView) -> Vec<String> {
+    let Some(gang) = &job.gang else { return vec![job.id.clone()] };
+    let running = (0_u32..).zip(&gang.tasks).filter(|(_, task)| !task.state.is_ended());
+    running.map(|(rank, _)| format!("{}.{rank}", job.id)).collect()
 }
 
 /// A node of 0.2 would close the stream without a reason.

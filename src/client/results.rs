@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
 
 pub(super) use self::wanted::{DATABASES, note_earlier, pattern, tell_unseen, wanted};
 use super::project::is_summary;
@@ -21,7 +20,7 @@ use crate::client::task_files::{LeftOut, TaskFiles, not_copied, received};
 use crate::content::index::ResultIndex;
 use crate::content::ranks::{RANK_SUFFIX, is_of_other_rank};
 use crate::content::sqlite::is_database;
-use crate::content::{Destination, Guard, Kept, Receipt, Selection, hash};
+use crate::content::{Destination, Guard, Kept, Receipt, Selection};
 use crate::fs::lane::Lane;
 use crate::model::compat::reasons::Omission;
 use crate::model::compat::sentences::Sentence;
@@ -244,7 +243,13 @@ impl Arriving {
             let hint = format!("to get them: gpuvine pull {}", job.id);
             Error { error: Code::NoResults.error(told), ..failure }.hint(hint)
         })?;
-        if let Some(index) = &self.index {
+        if let Some(why) = missing_part(job.gang.is_some(), &got.1) {
+            if client.is_any_node_away(job).await {
+                let told = format!("not all results are here: {}", printable(why));
+                let hint = format!("when all its nodes are up: gpuvine pull {}", job.id);
+                return Err(Error::from(Code::NoResults.error(told)).hint(hint));
+            }
+        } else if let Some(index) = &self.index {
             index.set_arrived(&job.id);
         }
 
@@ -322,10 +327,10 @@ impl Arriving {
     }
 }
 
-/// The index of the project in this folder.
-pub(crate) fn index_of(root: &Path) -> ResultIndex {
-    let name = hash(root.as_os_str().as_bytes()).to_string();
-    ResultIndex::at(super::state_home().join("gpuvine-results").join(&name[..32]))
+/// Why the part of a node is missing among the results of a job on several nodes, if it is.
+pub(crate) fn missing_part(has_ranks: bool, left_out: &LeftOut) -> Option<&str> {
+    let whole = left_out.iter().find(|(path, _)| has_ranks && path.is_empty());
+    whole.map(|(_, why)| why.as_str())
 }
 
 /// The names of the nodes that have the results of a job.

@@ -75,6 +75,8 @@ pub(super) struct EarlierStage {
     pub(super) is_here: bool,
     /// Whether they will come there without a further command.
     pub(super) is_coming: bool,
+    /// Whether the index of the project notes its results when they arrive.
+    pub(super) is_indexed: bool,
     /// No result of it has an earlier time of change on this machine.
     pub(super) submitted: Option<WallTime>,
 }
@@ -139,7 +141,11 @@ impl StartFiles {
         }
         let patterns: BTreeSet<&String> = stages.iter().flat_map(|it| &it.results).collect();
         let since = stages.iter().filter_map(|it| it.submitted).min();
-        let inherited = since.and_then(|since| Inherited::new(patterns, folder, since, max));
+        let mut inherited = since.and_then(|since| Inherited::new(patterns, folder, since, max));
+        if let Some(inherited) = &mut inherited {
+            inherited.is_indexed =
+                stages.iter().all(|stage| stage.is_indexed || stage.results.is_empty());
+        }
         let away = stages.iter().filter(|stage| !stage.is_here && !stage.results.is_empty());
         let awaited = away.map(|stage| stage.job.clone()).collect();
         let earlier =

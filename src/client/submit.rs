@@ -439,7 +439,7 @@ impl Sender<'_> {
             submission.save(&job, self.progress);
         }
         if let Some(expected) = expected {
-            expected.save(&job);
+            expected.save(&job, self.progress);
         }
         Ok(job)
     }

@@ -7,7 +7,7 @@ use serde_bytes::ByteBuf;
 use super::Error;
 use super::progress::size;
 use crate::api::client::{Client, ClientError, RESTARTS_WITHIN};
-use crate::api::{Code, JobView};
+use crate::api::{Code, JobStatus, JobView};
 use crate::clock;
 use crate::content::{
     self, Destination, FetchError, LEFT_OUT_MAX, Listing, Receipt, Request, Serve, ask, in_time,
@@ -48,12 +48,30 @@ pub(crate) struct TaskFiles<'a> {
     job: String,
     /// The node and the element, if `job` is an ended task that is reached without a home.
     kept: Option<(String, Option<u32>)>,
+    /// Whether the home answers itself, about the files with which the job will start.
+    is_next_start: bool,
+    /// In that case: the attempt that runs, if the job does not wait.
+    running: Option<u64>,
     disk: Lane,
 }
 
 impl<'a> TaskFiles<'a> {
     pub(crate) fn new(home: &'a Client, job: &str) -> Self {
-        Self { home, job: job.into(), kept: None, disk: Lane::new(1) }
+        Self {
+            home,
+            job: job.into(),
+            kept: None,
+            is_next_start: false,
+            running: None,
+            disk: Lane::new(1),
+        }
+    }
+
+    /// The files with which a job will start. They take only edits, and no request is repeated
+    /// after a lost connection, so that a running task does not wait for its next edit.
+    pub(super) fn of_next_start(home: &'a Client, job: &JobView) -> Self {
+        let running = (job.state == JobStatus::Running).then_some(job.attempt);
+        Self { is_next_start: true, running, ..Self::new(home, &job.id) }
     }
 
     /// The files that have a path of a job, and the folder in them to which it is relative. A path
@@ -122,6 +140,7 @@ impl<'a> TaskFiles<'a> {
     async fn connect(&self) -> Result<Ends, ClientError> {
         let stream = match &self.kept {
             Some((node, element)) => self.home.kept_folder(node, &self.job, *element).await?,
+            None if self.is_next_start => self.home.edits(&self.job, self.running).await?,
             None => self.home.folder(&self.job).await?,
         };
         Ok(split(content::stream(stream)))
@@ -244,7 +263,7 @@ impl<'a> TaskFiles<'a> {
             if clock::now().since(asked) >= LONG {
                 until = clock::now() + RESTARTS_WITHIN;
             }
-            if clock::now() >= until {
+            if clock::now() >= until || self.is_next_start {
                 return Err(error);
             }
             clock::sleep_until(Some(clock::now() + TRY_AGAIN)).await;

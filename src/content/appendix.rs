@@ -19,6 +19,8 @@ pub(crate) struct Appendix {
     pub(crate) confirmed_deletions: BTreeSet<ByteBuf>,
     /// Set for a task of a job on several nodes, or with files from other jobs.
     pub(crate) rank: Option<RankReport>,
+    /// Set by a home: the entries that are edits of the job's user (`overlay.rs`).
+    pub(crate) edits: Option<Manifest>,
 }
 
 /// Times are nanoseconds since 1970, by the clock that gives the task's files their times.
@@ -40,18 +42,24 @@ impl Appendix {
         Self {
             replaced: cbor::next(&mut bytes).unwrap_or_default(),
             confirmed_deletions: cbor::next(&mut bytes).unwrap_or_default(),
-            rank: cbor::next(&mut bytes).ok(),
+            rank: cbor::next(&mut bytes).unwrap_or_default(),
+            edits: cbor::next(&mut bytes).unwrap_or_default(),
         }
     }
 
-    /// Adds as many lists as the receiver accepts.
-    pub(super) fn append_to(&self, manifest: &mut Vec<u8>) {
-        let lists = [cbor::encode(&self.replaced), cbor::encode(&self.confirmed_deletions)];
-        for list in lists.into_iter().chain(self.rank.as_ref().map(cbor::encode)) {
+    /// Adds as many lists as the receiver accepts. Returns whether those were all.
+    pub(super) fn append_to(&self, manifest: &mut Vec<u8>) -> bool {
+        let mut lists = vec![cbor::encode(&self.replaced), cbor::encode(&self.confirmed_deletions)];
+        if self.rank.is_some() || self.edits.is_some() {
+            lists.extend([cbor::encode(&self.rank), cbor::encode(&self.edits)]);
+        }
+
+        for list in lists {
             if (manifest.len() + list.len()) as u64 > MANIFEST_MAX {
-                break;
+                return false;
             }
             manifest.extend(list);
         }
+        true
     }
 }

@@ -84,25 +84,6 @@ impl Store {
             .run(move || Ok(super::Appendix::read(&bytes).rank.map(|rank| rank.given.into())))
             .await
     }
-
-    /// Adds a manifest that names only contents of stored ones. Returns when it is on the disk.
-    /// It gets the private folders of the stored manifest `latest`.
-    pub(crate) async fn add_merged(
-        &self,
-        manifest: Manifest,
-        latest: FileHash,
-    ) -> io::Result<FileHash> {
-        manifest.check().map_err(io::Error::other)?;
-        let bytes: Arc<[u8]> = self.private_folders(latest).await?.encode(&manifest).into();
-        let hash = super::hash(&bytes);
-        if self.manifest(hash).await?.is_none() {
-            self.add(hash, (bytes, Arc::new(manifest))).await;
-        }
-        match self.saved(hash).await {
-            true => Ok(hash),
-            false => Err(io::Error::other("the disk does not keep them")),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -6,6 +6,9 @@ use crate::model::files::{ancestors, split};
 /// A file of this size takes seconds on a slow connection.
 pub(crate) const LARGE_FILE: u64 = 8_000_000;
 
+/// Of the results that the user's machine has, smaller files are uploaded again.
+pub(crate) const LENT_FILE_MIN: u64 = 500_000;
+
 /// The words in the names that trainers give to the folder of one checkpoint.
 const STEP_WORDS: [&str; 9] =
     ["checkpoint", "ck", "ckpt", "epoch", "global", "iter", "iteration", "step", "tmp"];

@@ -6,11 +6,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
-use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::OFlags;
 use serde_bytes::ByteBuf;
 
 use super::{Selection, Source, hash};
@@ -18,13 +16,10 @@ use crate::fs::below::open_file_below;
 use crate::model::cbor;
 use crate::model::files::{FileHash, Manifest, join};
 use crate::model::order::CollectMap as _;
-use crate::runtime::WorkFolder;
+use crate::runtime::{ChangeRecord, WorkFolder};
 
-/// The file with the hashes, in the folder of the task. It is a sequence of lists, each with its
-/// own hash, so that damage to it is not taken for damage to a result.
-const CHECKSUMS: &str = "checksums";
-
-/// Most bytes that are read of it.
+/// Most bytes that are read of the record. It is a sequence of lists, each with its own hash, so
+/// that damage to it is not taken for damage to a result.
 const CHECKSUMS_MAX: u64 = 256 * 1024 * 1024;
 
 /// More bytes than this are hashed only when they are asked for. They may be a file with holes.
@@ -35,13 +30,13 @@ type Name = (Option<u32>, ByteBuf);
 
 /// The hashes for one folder of a task. All methods block.
 pub(crate) struct Checksums {
-    path: PathBuf,
+    task: PathBuf,
     element: Option<u32>,
 }
 
 impl Checksums {
     pub(crate) fn of(folder: &WorkFolder) -> Self {
-        Self { path: folder.path.join(CHECKSUMS), element: folder.element }
+        Self { task: folder.path.clone(), element: folder.element }
     }
 
     /// Takes the hashes of all that an ended task has written.
@@ -59,7 +54,7 @@ impl Checksums {
 
     /// The hashes that were taken, by the paths of their files.
     pub(crate) fn known(&self) -> BTreeMap<ByteBuf, FileHash> {
-        let own = read(&self.path).into_iter().filter(|((element, _), _)| *element == self.element);
+        let own = read(&self.task).into_iter().filter(|((element, _), _)| *element == self.element);
         own.map(|((_, path), content)| (path, content)).collect_map()
     }
 
@@ -73,7 +68,7 @@ impl Checksums {
     /// The files in the folder `above` whose contents are not what they were. Remembers the hashes
     /// of those that are new.
     pub(crate) fn damaged(&self, above: &[u8], manifest: &Manifest) -> Vec<ByteBuf> {
-        let known = read(&self.path);
+        let known = read(&self.task);
         let mut damaged = Vec::new();
         let mut new = Vec::new();
         for entry in &manifest.entries {
@@ -94,23 +89,14 @@ impl Checksums {
 
     fn append(&self, new: &[(Name, FileHash)]) -> io::Result<()> {
         let list = cbor::encode(&new);
-        let mut file = options().append(true).create(true).mode(0o600).open(&self.path)?;
+        let mut file = ChangeRecord::Checksums.open_append(&self.task)?;
         file.write_all(&cbor::encode(&(hash(&list), ByteBuf::from(list))))?;
         file.sync_data()
     }
 }
 
-/// A task without namespaces may have put a link or a pipe in the place of the file.
-fn options() -> std::fs::OpenOptions {
-    let mut options = File::options();
-    options.custom_flags((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed());
-    options
-}
-
-fn read(path: &Path) -> HashMap<Name, FileHash> {
-    let mut bytes = Vec::new();
-    let file = options().read(true).open(path);
-    let _ = file.and_then(|file| file.take(CHECKSUMS_MAX).read_to_end(&mut bytes));
+fn read(task: &Path) -> HashMap<Name, FileHash> {
+    let bytes = ChangeRecord::Checksums.read(task, CHECKSUMS_MAX);
     let mut rest = bytes.as_slice();
     let mut known = HashMap::new();
     while let Ok((sum, list)) = cbor::next::<(FileHash, ByteBuf)>(&mut rest) {
@@ -129,7 +115,7 @@ impl<'a> Written<'a> {
     /// `tasks` are the paths of their folders.
     pub(super) fn by(tasks: &'a [PathBuf]) -> Self {
         let files = |task: &'a PathBuf| {
-            let known = read(&task.join(CHECKSUMS)).into_iter();
+            let known = read(task).into_iter();
             known.map(|(name, content)| (content, (task.as_path(), name)))
         };
         Self(tasks.iter().flat_map(files).collect())

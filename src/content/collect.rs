@@ -10,10 +10,9 @@ mod read;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
-use rustix::fs::{AtFlags, Dir, FileType, Stat, fstat, readlinkat, statat};
-use rustix::io::Errno;
+use rustix::fs::{FileType, Stat, readlinkat};
 use serde_bytes::ByteBuf;
 
 use super::Appendix;
@@ -21,14 +20,15 @@ use super::checkpoint::letters;
 use super::private_folders::PrivateFolders;
 use super::selection::{Selection, bad_name};
 use super::whole::{Writers, is_new_checkpoint};
-use crate::fs::below::{Top, open_below, open_file_below};
-use crate::fs::stamp::UNFINISHED;
+use crate::fs::below::{Top, open_file_below};
+use crate::fs::stamp::{UNFINISHED, is_folder};
+use crate::fs::walk::{Visited, Walk};
 use crate::model::compat::reasons::Omission;
 use crate::model::files::{
     ENTRIES_MAX, Entry, FileHash, Kind, MANIFEST_MAX, ManifestError, is_in_or_at, join, split,
 };
 use crate::model::folder::resolve;
-use crate::runtime::{Copies, DEPTH_MAX, GIT, WorkFolder, modified};
+use crate::runtime::{Change, TaskChanges, WorkFolder, modified};
 
 /// Most files and folders that are looked at.
 const SEEN_MAX: usize = 1_000_000;
@@ -39,9 +39,6 @@ const PATHS_MAX: usize = MANIFEST_MAX as usize;
 /// How many of the files that cannot be sent are named.
 pub(crate) const LEFT_OUT_MAX: usize = 10;
 
-/// Where Python stores compiled modules.
-const BYTECODE: &[u8] = b"__pycache__";
-
 /// A folder whose files are wanted.
 #[derive(Debug)]
 pub(crate) struct Source {
@@ -51,9 +48,8 @@ pub(crate) struct Source {
     /// Whether links to files that are not meant are sent as these files, because links to them
     /// would lead nowhere. Only for folders that have nothing else of their users.
     pub(crate) follows: bool,
-    /// If set, leaves out copies that the task has not changed. Their paths start above `top`, in
-    /// this folder.
-    pub(crate) unchanged: Option<(Copies, Vec<u8>)>,
+    /// If set, only what a task has written is found. `top` has this path in the task's folder.
+    pub(crate) changes: Option<(Arc<TaskChanges>, Vec<u8>)>,
     pub(crate) writers: Writers,
 }
 
@@ -103,14 +99,14 @@ pub(crate) enum CollectError {
 impl Source {
     /// All files of a folder in which nothing is being written.
     pub(crate) const fn new(top: Top) -> Self {
-        Self { top, owner: None, follows: false, unchanged: None, writers: Writers::None }
+        Self { top, owner: None, follows: false, changes: None, writers: Writers::None }
     }
 
     /// What a task has created or changed in its folder.
     pub(crate) fn changes_in(folder: WorkFolder) -> Self {
         Self {
             owner: folder.owner.map(|(user, _)| user),
-            unchanged: folder.copies.map(|copies| (copies, Vec::new())),
+            changes: Some((folder.changes, Vec::new())),
             ..Self::new(folder.top)
         }
     }
@@ -123,102 +119,113 @@ impl Source {
             found
                 .leave_out(b"", "the job was lost, so the files that it wrote last may be missing");
         }
-        let (mut folders, mut seen, mut bytes) = (vec![Vec::new()], 0, 0);
-        while let Some(folder) = folders.pop() {
-            let open = match open_below(&self.top.folder, &folder) {
-                Ok(open) => open,
+
+        let mut walk = match Walk::new(&self.top.folder, b"") {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(found),
+            walk => walk?,
+        };
+        let mut seen = 0;
+        let mut path_bytes = 0;
+        while let Some(visited) = walk.next().transpose()? {
+            seen += 1;
+            path_bytes += visited.path.len();
+            if seen > SEEN_MAX || found.files.len() > ENTRIES_MAX || path_bytes > PATHS_MAX {
+                return Err(CollectError::TooMany);
+            }
+
+            match self.visit(&visited, &mut walk, selection, &mut found) {
                 // The task may have removed it just now.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                Err(error) if folder.is_empty() => return Err(error.into()),
-                Err(error) => {
-                    found.leave_out(&folder, &error.to_string());
-                    continue;
-                }
-            };
-            self.add_folder(&folder, &open, selection, &mut found)?;
-            for entry in Dir::read_from(&open).map_err(io::Error::from)? {
-                let entry = entry.map_err(io::Error::from)?;
-                let name = entry.file_name().to_bytes();
-                let path = join(&folder, name);
-                if matches!(name, b"." | b"..")
-                    || name.starts_with(UNFINISHED)
-                    || self.unchanged.is_some() && name == BYTECODE
-                    || name == GIT && self.was_given(&path)
-                {
-                    continue;
-                }
-                seen += 1;
-                bytes += path.len();
-                if seen > SEEN_MAX || found.files.len() > ENTRIES_MAX || bytes > PATHS_MAX {
-                    return Err(CollectError::TooMany);
-                }
-                let about = statat(&open, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW);
-                let about = match about {
-                    Ok(about) => about,
-                    Err(Errno::NOENT) => continue,
-                    Err(error) => {
-                        if selection.has(&path) {
-                            found.leave_out(&path, &error.to_string());
-                        }
-                        continue;
-                    }
-                };
-                if FileType::from_raw_mode(about.st_mode) == FileType::Directory {
-                    let is_deep = path.iter().filter(|byte| **byte == b'/').count() >= DEPTH_MAX;
-                    match bad_name(name)
-                        .or_else(|| is_deep.then_some("it is in too many directories"))
-                    {
-                        Some(why) if selection.has(&path) => found.leave_out(&path, why),
-                        None if selection.reaches(&path) => folders.push(path),
-                        _ => {}
-                    }
-                } else if selection.has(&path) && !self.is_unchanged(&path, &about) {
-                    let link = || {
-                        let to = readlinkat(&open, entry.file_name(), Vec::new())?;
-                        self.link(&path, to.as_bytes(), selection, &mut found.aliases)
-                    };
-                    found.last_change = found.last_change.max(about.st_ctime);
-                    match kind(&path, &about, link) {
-                        Ok(kind) => found.add(path, kind, modified(&about)),
-                        Err(why) => found.leave_out(&path, &why),
-                    }
-                }
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => found.leave_out(&visited.path, &error.to_string()),
+                Ok(()) => {}
             }
         }
         Ok(found)
     }
 
-    fn add_folder(
+    /// Adds a file or link that is meant, or enters a folder. An error says why that is left out.
+    fn visit(
         &self,
-        path: &[u8],
-        open: &OwnedFd,
+        visited: &Visited,
+        walk: &mut Walk,
         selection: &Selection,
         found: &mut Collected,
     ) -> io::Result<()> {
-        if path.is_empty() {
+        let path = &visited.path;
+        let is_meant = selection.has(path);
+        if visited.name().starts_with(UNFINISHED) || !is_meant && !selection.reaches(path) {
             return Ok(());
         }
-        let about = fstat(open)?;
-        let modified = modified(&about);
+        let about = visited.stat()?;
+        let change = self.change(path, &about);
+        if matches!(change, Change::Shared | Change::ByProduct) {
+            return Ok(());
+        }
+
+        if !is_folder(&about) {
+            if is_meant && (change == Change::Written || self.leads_to_written(path, &about)) {
+                found.last_change = found.last_change.max(about.st_ctime);
+                let kind = self.kind(visited, &about, selection, &mut found.aliases)?;
+                found.add(path.clone(), kind, modified(&about));
+            }
+            return Ok(());
+        }
+
+        if let Some(why) = bad_name(visited.name()) {
+            return if is_meant { Err(io::Error::other(why)) } else { Ok(()) };
+        }
+        let open = walk.enter(visited)?;
         found.private_folders.note(path, about.st_mode);
-        found.folders.insert(path.to_vec(), modified);
+        found.folders.insert(path.clone(), modified(&about));
         // What a task has not changed is not sent: neither are its folders.
-        if selection.has(path) && !self.was_given(path) {
-            found.add(path.to_vec(), Kind::Folder, modified);
+        if is_meant && change == Change::Written {
+            found.add(path.clone(), Kind::Folder, modified(&about));
             let is_running = matches!(self.writers, Writers::Running { .. });
-            if is_running && !selection.names(path) && is_new_checkpoint(path, open) {
-                found.checkpoints.push(path.to_vec());
+            if is_running && !selection.names(path) && is_new_checkpoint(path, &open) {
+                found.checkpoints.push(path.clone());
             }
         }
         Ok(())
     }
 
-    /// Whether the task was given this path, and not as a folder that an earlier attempt has made.
+    fn change(&self, path: &[u8], about: &Stat) -> Change {
+        match &self.changes {
+            Some((changes, above)) => changes.of(&join(above, path), about),
+            None => Change::Written,
+        }
+    }
+
     fn was_given(&self, path: &[u8]) -> bool {
-        self.unchanged.as_ref().is_some_and(|(copies, above)| {
-            let path = ByteBuf::from(join(above, path));
-            copies.has(&path) && !copies.made_before.contains(&path)
-        })
+        self.changes.as_ref().is_some_and(|(changes, above)| changes.was_given(&join(above, path)))
+    }
+
+    /// Whether a path is a link to a file that the task has written.
+    fn leads_to_written(&self, path: &[u8], about: &Stat) -> bool {
+        let is_written =
+            |(file, found): (Vec<u8>, Stat)| self.change(&file, &found) == Change::Written;
+        FileType::from_raw_mode(about.st_mode) == FileType::Symlink
+            && self.top.linked_file(path).is_some_and(is_written)
+    }
+
+    /// What travels of a file or link. An error says why it stays.
+    fn kind(
+        &self,
+        visited: &Visited,
+        about: &Stat,
+        selection: &Selection,
+        aliases: &mut BTreeMap<Vec<u8>, Vec<u8>>,
+    ) -> io::Result<Kind> {
+        if let Some(why) = bad_name(&visited.path) {
+            return Err(io::Error::other(why));
+        }
+        match FileType::from_raw_mode(about.st_mode) {
+            FileType::RegularFile => Ok(file_kind(about)),
+            FileType::Symlink => {
+                let to = readlinkat(&*visited.parent, visited.name(), Vec::new())?;
+                self.link(&visited.path, to.as_bytes(), selection, aliases)
+            }
+            _ => Err(io::Error::other("not a file")),
+        }
     }
 
     /// What is sent for a link: if a pattern names it, the file that it leads to.
@@ -246,15 +253,6 @@ impl Source {
         };
         aliases.insert(path.to_vec(), file);
         Ok(file_kind(&about))
-    }
-
-    /// Whether the task was given a file or link and has changed neither it nor the file behind it.
-    fn is_unchanged(&self, path: &[u8], about: &Stat) -> bool {
-        let Some((copies, above)) = &self.unchanged else { return false };
-        let has = |path: &[u8], about: &Stat| copies.has_unchanged(&join(above, path), about);
-        let is_link = FileType::from_raw_mode(about.st_mode) == FileType::Symlink;
-        let linked = || self.top.linked_file(path);
-        has(path, about) && (!is_link || linked().is_none_or(|(file, found)| has(&file, &found)))
     }
 }
 
@@ -319,22 +317,6 @@ pub(super) fn may_be_needed(path: &[u8], left_out: &[(ByteBuf, String)]) -> bool
         .get(LEFT_OUT_MAX - 1)
         .is_some_and(|(_, why)| Omission::parse(why) != Omission::Link);
     has_more || left_out.iter().any(is_like)
-}
-
-/// What travels of a file or link, or why it stays.
-fn kind(
-    path: &[u8],
-    about: &Stat,
-    link: impl FnOnce() -> io::Result<Kind>,
-) -> Result<Kind, String> {
-    if let Some(why) = bad_name(path) {
-        return Err(why.into());
-    }
-    match FileType::from_raw_mode(about.st_mode) {
-        FileType::RegularFile => Ok(file_kind(about)),
-        FileType::Symlink => link().map_err(|error| error.to_string()),
-        _ => Err("not a file".into()),
-    }
 }
 
 /// A file that has not been read yet.

@@ -301,11 +301,12 @@ impl Target for Destination {
             let is_growing = self.guard.is_some() && manifest.growing.binary_search(path).is_ok();
             let path = self.local(path);
             let above = split(&path).0;
+            let waits = self.waits_for_end(&path, entry);
             if let Ok(folder) = self.folder(above, false) {
                 self.check_replaced(&folder, &path, kind)?;
                 self.sweep(&folder, above);
                 self.claim_begun(above, entry);
-                if self.waits_for_end(&folder, &path, entry) {
+                if waits {
                     continue;
                 }
                 if self.guard.is_some() {
@@ -323,7 +324,7 @@ impl Target for Destination {
                     continue;
                 }
             }
-            if kind.content().is_some() {
+            if kind.content().is_some() && !waits {
                 missing.push(index);
             }
         }

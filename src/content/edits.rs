@@ -15,6 +15,7 @@ use std::sync::Arc;
 use serde_bytes::ByteBuf;
 
 use self::editor::Editor;
+pub(crate) use self::git_index::show_edits;
 pub(crate) use self::returned::{Returned, note_returned};
 use self::staging::Staging;
 use super::copy::copied_as;
@@ -23,11 +24,14 @@ use super::incoming::Incoming;
 use super::{PrivateFolders, hash};
 use crate::fs::lane::Lane;
 use crate::fs::space::Space;
-use crate::model::edits::{Applied, ProjectState, Version};
+use crate::model::edits::{Applied, EditAnswer, PAGE, ProjectState, Version};
 use crate::model::files::{FileHash, Kind, Manifest};
 use crate::model::transfer::ToSource;
 use crate::runtime::{Copies, WorkFolder};
-use crate::wire::stream::Ends;
+use crate::wire::stream::{Ends, StreamError};
+
+/// Most bytes of fingerprints in one message.
+const RESULTS_PAGE: usize = 64 * 1024;
 
 pub(crate) fn version_of(kind: &Kind) -> Version {
     match (kind, copied_as(kind)) {
@@ -58,7 +62,7 @@ pub(crate) fn describe(
     known: Option<u64>,
 ) -> io::Result<(ProjectState, Vec<(ByteBuf, Version)>)> {
     let editor;
-    let copies = match folder.copies.as_ref().filter(|it| it.edits.pending.is_empty()) {
+    let copies = match folder.changes.copies.as_ref().filter(|it| it.edits.pending.is_empty()) {
         Some(copies) => copies,
         None => {
             editor = Editor::open(folder)?;
@@ -75,6 +79,27 @@ pub(crate) fn describe(
     };
     let common = if known == Some(state.tag) { Vec::new() } else { copies.common_versions() };
     Ok((state, common))
+}
+
+pub(crate) async fn send_common(
+    common: &[(ByteBuf, Version)],
+    ends: &mut Ends,
+) -> Result<(), StreamError> {
+    for page in common.chunks(PAGE) {
+        ends.1.message(&EditAnswer::Common(page.to_vec())).await?;
+    }
+    Ok(())
+}
+
+/// Sends fingerprints of results, and returns the answer that ends their list.
+pub(crate) async fn send_results(
+    fingerprints: &[u8],
+    ends: &mut Ends,
+) -> Result<EditAnswer, StreamError> {
+    for page in fingerprints.chunks(RESULTS_PAGE) {
+        ends.1.message(&EditAnswer::Results(page.to_vec().into())).await?;
+    }
+    Ok(EditAnswer::Results(ByteBuf::new()))
 }
 
 /// Gets the edits in a manifest from the other end, and applies them. Tells the other end how the

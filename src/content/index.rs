@@ -106,6 +106,14 @@ impl ResultIndex {
         self.read(|known| Some(known.jobs.get(job)?.1.has_arrived))
     }
 
+    /// The paths of all results that have arrived. `None` if older ones may have been dropped.
+    pub(crate) fn delivered(&self) -> Option<BTreeSet<Vec<u8>>> {
+        self.read(|known| {
+            let files = known.files.iter().filter(|(_, (_, common))| common.content.is_some());
+            (known.files.len() < KEPT_FILES).then(|| files.map(|(path, _)| path.to_vec()).collect())
+        })
+    }
+
     /// The files with at least so many bytes.
     pub(crate) fn larger_than(&self, bytes: u64) -> Vec<(ByteBuf, Common)> {
         self.read(|known| {
@@ -134,12 +142,11 @@ impl ResultIndex {
     }
 
     /// The record is flushed, because a power cut must not hide that results are on a node.
-    pub(crate) fn add_job(&self, job: IndexedJob) {
+    pub(crate) fn add_job(&self, job: IndexedJob) -> io::Result<()> {
         if self.read(|known| known.records > RECORDS_MAX) {
             best_effort::log("shorten", &self.path, self.shorten());
         }
-        let written = self.append(&Record::Job(job)).and_then(|file| file.sync_data());
-        best_effort::log("write", &self.path, written);
+        self.append(&Record::Job(job))?.sync_data()
     }
 
     pub(crate) fn set_arrived(&self, job: &str) {
@@ -171,16 +178,32 @@ impl ResultIndex {
     }
 
     fn shorten(&self) -> io::Result<()> {
-        let mut text: String = self.jobs().into_iter().map(|job| Record::Job(job).line()).collect();
-        self.read(|known| {
-            for (path, common) in latest(&known.files, KEPT_FILES) {
-                text += &Record::File(path.clone(), common.clone()).line();
-            }
+        let mut old = File::open(&self.path)?;
+        // Another process is doing the same.
+        if old.try_lock().is_err() {
+            return Ok(());
+        }
+        let (text, offset, inode) = self.read(|known| {
+            let jobs = latest(&known.jobs, KEPT_JOBS).map(|(_, job)| Record::Job(job.clone()));
+            let files = latest(&known.files, KEPT_FILES);
+            let files = files.map(|(path, common)| Record::File(path.clone(), common.clone()));
+            let text: String = jobs.chain(files).map(|record| record.line()).collect();
+            (text, known.offset, known.inode)
         });
+        if inode != old.metadata()?.ino() {
+            return Ok(());
+        }
 
-        let new = self.path.with_extension(std::process::id().to_string());
-        fs::write(&new, text)?;
-        fs::rename(new, &self.path)
+        let path = self.path.with_extension("new");
+        best_effort::remove_file(&path);
+        let mut new = File::options().append(true).create_new(true).open(&path)?;
+        new.write_all(text.as_bytes())?;
+        new.sync_data()?;
+        fs::rename(path, &self.path)?;
+
+        // Other processes may have added records meanwhile.
+        old.seek(SeekFrom::Start(offset))?;
+        io::copy(&mut old, &mut new).map(drop)
     }
 
     fn read<T>(&self, look: impl FnOnce(&Known) -> T) -> T {
@@ -267,7 +290,7 @@ mod tests {
         let [writer, reader] = [(); 2].map(|()| ResultIndex::at(folder.path().join("new/index")));
         let deleted = Common { content: None, stamp: None, job: "b".into(), is_outdated: false };
 
-        writer.add_job(IndexedJob { id: "a".into(), ..IndexedJob::default() });
+        writer.add_job(IndexedJob { id: "a".into(), ..IndexedJob::default() }).unwrap();
         File::options().append(true).open(writer.path()).unwrap().write_all(b"\noWN\0").unwrap();
         assert_eq!(reader.has_arrived("a"), Some(false));
 
@@ -275,7 +298,7 @@ mod tests {
         writer.set_common(b"file", deleted.clone());
         writer.shorten().unwrap();
         let continues = ["a".to_owned()].into();
-        writer.add_job(IndexedJob { id: "b".into(), continues, ..IndexedJob::default() });
+        writer.add_job(IndexedJob { id: "b".into(), continues, ..IndexedJob::default() }).unwrap();
 
         assert_eq!(reader.has_arrived("a"), Some(true));
         assert_eq!(reader.common(b"file", "a"), Some((deleted, Writer::Later)));

@@ -7,7 +7,7 @@ use serde_bytes::ByteBuf;
 use super::fetch::{FetchError, found, manifest};
 use super::{Appendix, PrivateFolders};
 use crate::fs::lane::Lane;
-use crate::model::files::Manifest;
+use crate::model::files::{Entry, Manifest};
 use crate::model::transfer::ToSource;
 use crate::wire::stream::Ends;
 
@@ -31,6 +31,14 @@ impl Listing {
         let read = move || Ok((Appendix::read(&bytes), PrivateFolders::read(&bytes)));
         let (appendix, private_folders) = disk.run(read).await?;
         Ok(Self { manifest, left_out, appendix, private_folders })
+    }
+
+    /// Whether the task has written a file with this path and content, or has replaced one.
+    pub(crate) fn has_had(&self, Entry { path, kind, .. }: &Entry) -> bool {
+        let written = self.manifest.find(path).and_then(|result| result.kind.content());
+        kind.content().is_some_and(|content| {
+            written == Some(content) || self.appendix.replaced.get(path) == Some(&content.0)
+        })
     }
 
     pub(crate) fn is_empty(&self) -> bool {

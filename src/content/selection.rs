@@ -5,16 +5,13 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use globset::{GlobBuilder, GlobMatcher};
 
-use crate::model::files::{Kind, Manifest, is_in_or_at, split};
+use crate::model::files::{Kind, Manifest, SIDE_FILES, is_in_or_at, split};
 use crate::model::folder::PATTERNS_MAX;
 use crate::model::results::literal;
 use crate::model::text::{printable, printable_bytes};
 
-/// What SQLite adds to the name of a database for the files that belong to it. A database with the
-/// wrong one of these is corrupt.
-pub(crate) const SIDE_FILES: [&str; 3] = ["-journal", "-shm", "-wal"];
-
-/// The same for the log of DuckDB, which has the last transactions after a crash.
+/// What DuckDB adds to the name of a database for its log, which has the last transactions after a
+/// crash.
 pub(crate) const DUCKDB_LOG: &str = ".wal";
 
 /// Longest pattern, in bytes.

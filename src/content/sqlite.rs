@@ -20,18 +20,17 @@ use rustix::io::Errno;
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 
 use super::hash_file;
-use super::selection::SIDE_FILES;
 use crate::clock;
 use crate::fs::below::open_file_below;
 use crate::fs::space::Space;
 use crate::fs::stamp::unnamed_file;
-use crate::model::files::FileHash;
+use crate::model::files::{FileHash, SIDE_FILES};
 use crate::model::time::Duration;
 
 const HEADER: &[u8; 16] = b"SQLite format 3\0";
-const JOURNAL: &[u8] = b"-journal";
-const WAL: &[u8] = b"-wal";
-const WAL_INDEX: &[u8] = b"-shm";
+const JOURNAL: &[u8] = SIDE_FILES[0].as_bytes();
+const WAL: &[u8] = SIDE_FILES[2].as_bytes();
+const WAL_INDEX: &[u8] = SIDE_FILES[1].as_bytes();
 
 /// SQLite locks bytes from this offset on, and stores nothing in their page.
 const LOCK_PAGE: u64 = 1 << 30;
@@ -58,11 +57,6 @@ const PATIENCE: Duration = Duration::from_secs(2);
 pub(crate) fn is_database(file: &File) -> bool {
     let mut start = [0; HEADER.len()];
     file.read_exact_at(&mut start, 0).is_ok() && start == *HEADER
-}
-
-/// The path of the database to which a file with this path would belong.
-pub(crate) fn database_of(path: &[u8]) -> Option<&[u8]> {
-    SIDE_FILES.iter().find_map(|end| path.strip_suffix(end.as_bytes()))
 }
 
 /// A database below a folder. All methods block.

@@ -24,17 +24,21 @@ use crate::wire::stream::{Ends, StreamError, pipe, split};
 
 /// A manifest of files with these contents, and how to open them. The first one is private.
 fn files(root: &Path, contents: &[&[u8]]) -> (FileHash, Serve) {
-    let entry = |(index, content): (usize, &&[u8])| {
-        let path = format!("{index:03}");
+    let names = (0..).map(|index| format!("{index:03}"));
+    named_files(root, &names.zip(contents.iter().copied()).collect::<Vec<_>>())
+}
+
+fn named_files(root: &Path, contents: &[(impl AsRef<str>, &[u8])]) -> (FileHash, Serve) {
+    let entry = |(index, (path, content)): (usize, &(_, &[u8]))| {
+        let path = AsRef::<str>::as_ref(path).to_owned();
+        fs::create_dir_all(root.join(&path).parent().unwrap()).unwrap();
         fs::write(root.join(&path), content).unwrap();
         let (hash, size) = (hash(content), content.len() as u64);
         let kind = Kind::File { hash, size, executable: false, private: index == 0 };
         Entry { path: path.into_bytes().into(), kind, modified: None }
     };
-    let manifest = Manifest {
-        entries: contents.iter().enumerate().map(entry).collect(),
-        ..Manifest::default()
-    };
+    let files = Manifest::from(contents.iter().enumerate().map(entry).collect::<Vec<_>>());
+    let manifest = Manifest::from(files.with_folders(files.entries.iter()));
     let bytes: Arc<[u8]> = cbor::encode(&manifest).into();
     let root = root.to_owned();
     let open = move |entry: &Entry| File::open(root.join(str::from_utf8(&entry.path).unwrap()));
@@ -404,8 +408,9 @@ async fn a_link_of_the_project_is_a_result_only_if_its_file_is() {
     let to = root.path().join("copies");
     let copies = store.folders.copy(&manifest, None, &to, &CopyOwner::default()).unwrap();
     let top = std::os::fd::OwnedFd::from(File::open(&to).unwrap()).into();
-    let unchanged = Some((copies, Vec::new()));
-    let source = Source { follows: true, unchanged, ..Source::new(top) };
+    let changes = crate::runtime::TaskChanges::new(root.path().to_owned(), Some(copies));
+    let changes = Some((changes.into(), Vec::new()));
+    let source = Source { follows: true, changes, ..Source::new(top) };
     let results = || source.find(&Selection::new(&["b*".into()]).unwrap()).unwrap().bytes;
     assert_eq!(results(), 0);
     fs::write(to.join("best"), "better").unwrap();

@@ -355,6 +355,8 @@ impl EventLoop {
         match request {
             Request::Adopt { adoption, reply } => drop(reply.send(self.adopt(*adoption))),
             Request::Carrying { task, reply } => drop(reply.send(self.carrying(task))),
+            Request::Starts { job, reply } => drop(reply.send(self.starts(job))),
+            Request::KeeperOfEdits { job, reply } => _ = reply.send(self.keeper_of_edits(job)),
             Request::Carry { job, reply } => self.carry_now(job, reply),
             Request::Changed => self.changed(),
             Request::Locate(job, reply) => drop(reply.send(self.locate(job))),

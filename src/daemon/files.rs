@@ -166,11 +166,22 @@ impl Files {
         let prepare = async {
             for _ in 0..REPAIRS_MAX {
                 let first = ToSource::ForTask(task);
-                let sent = self.manifest(first, files.manifest, home, home_name, starting).await?;
+                let mut sent =
+                    self.manifest(first, files.manifest, home, home_name, starting).await?;
+                let mut carried = None;
+                let mut edits = Manifest::default();
+                if let Some(hash) = self.carried(&mut earlier, home, home_name, starting).await? {
+                    let overlay = self.store.overlay(Some(hash)).await.map_err(disk_error)?;
+                    sent = content::with_results(&sent, &overlay.edits).into();
+                    carried = Some((hash, Arc::new(overlay.results)));
+                    edits = overlay.edits;
+                }
                 let mut manifest =
                     self.with_inputs((files, Arc::clone(&sent)), (places, sharing), owner).await?;
+                if let Some(later) = content::later_edits(&edits, &owner.inherited.changes) {
+                    manifest = content::with_results(&manifest, &later).into();
+                }
                 data::make_places(&mut manifest, places)?;
-                let carried = self.carried(&mut earlier, home, home_name, starting).await?;
                 if !manifest.has_folder(&files.folder) {
                     return Err(refuse("the directory to start in is not one of its files", false));
                 }
@@ -191,7 +202,8 @@ impl Files {
                             let carried = carried.as_ref().map(|(_, results)| &**results);
                             content::edits::note_sent(&mut project.copies, &sent, carried);
                         }
-                        return Ok(project);
+                        let shown = self.store.show_edits(project, edits, owner).await;
+                        return shown.map_err(disk_error);
                     }
                     Err(CopyError::Missing { path, is_carried: false }) if home == self.me => {
                         let why =
@@ -224,18 +236,19 @@ impl Files {
         }
     }
 
-    /// The results of the attempt before. If they are gone, those that its home had got before.
+    /// Gets the job's edits and the results of the attempt before. If they are gone, it gets those
+    /// that its home had before.
     async fn carried(
         &self,
         earlier: &mut Vec<(FileHash, ToSource)>,
         home: NodeId,
         home_name: &str,
         starting: &Starting,
-    ) -> Result<Option<(FileHash, Arc<Manifest>)>, Refusal> {
+    ) -> Result<Option<FileHash>, Refusal> {
         while let Some((hash, first)) = earlier.last().cloned() {
             let manifest = self.manifest(first, hash, home, home_name, starting).await;
-            if let Some(manifest) = unless_gone(manifest, earlier.len() > 1, starting)? {
-                return Ok(Some((hash, manifest)));
+            if unless_gone(manifest, earlier.len() > 1, starting)?.is_some() {
+                return Ok(Some(hash));
             }
             earlier.pop();
         }

@@ -6,9 +6,11 @@ mod as_user;
 pub(super) mod attachment;
 pub(super) mod carrying;
 pub(super) mod deliveries;
+pub(super) mod edits;
 pub(super) mod followers;
 pub(super) mod needed_results;
 pub(super) mod notifier;
+mod overlays;
 pub(super) mod sharing;
 pub(super) mod tasks;
 #[cfg(test)]

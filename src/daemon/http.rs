@@ -374,6 +374,7 @@ fn with_layers(router: Router<Api>, api: Api) -> Router {
         .route("/v1/jobs/{job}/attach", post(jobs::attach))
         .route("/v1/jobs/{job}/cancel", post(jobs::cancel::one))
         .route("/v1/jobs/{job}/edited", get(revision::edited).put(revision::keep_edited))
+        .route("/v1/jobs/{job}/edits", post(jobs::edits::open))
         .route("/v1/jobs/{job}/elements", get(elements::elements))
         .route("/v1/jobs/{job}/folder", post(folder::open))
         .route("/v1/jobs/{job}/hold", post(jobs::hold))

@@ -25,7 +25,7 @@ use crate::model::command_line::CommandLine;
 use crate::model::files::FileHash;
 use crate::model::gang::Gang;
 use crate::model::grant::{Grant, Refusal};
-use crate::model::id::{GpuUuid, JobId, NodeId};
+use crate::model::id::{Attempt, GpuUuid, JobId, NodeId};
 use crate::model::notify::Notify;
 use crate::model::pipeline::Whereabouts;
 use crate::model::replica::TaskHome;
@@ -58,7 +58,17 @@ pub(crate) enum Request {
         task: TaskId,
         reply: oneshot::Sender<Option<Carrying>>,
     },
-    /// Get those results now, if the job may leave a lost node.
+    /// What the next attempt of a job starts with. `None` unless that can be changed at present.
+    Starts {
+        job: JobId,
+        reply: oneshot::Sender<Option<Starts>>,
+    },
+    /// The home of a job, if it can give edits to the job's later attempts.
+    KeeperOfEdits {
+        job: JobId,
+        reply: oneshot::Sender<Option<NodeId>>,
+    },
+    /// Get the results of a running task now, if the job may leave a lost node.
     Carry {
         job: JobId,
         reply: oneshot::Sender<()>,
@@ -218,8 +228,6 @@ pub(crate) enum Which {
 /// The answer to [`Request::Carrying`].
 #[derive(Debug)]
 pub(crate) struct Carrying {
-    /// The job whose record the holders store: for an element, its array.
-    pub(crate) stored_with: JobId,
     /// The task with rank 0, and the nodes of all tasks by rank.
     pub(crate) first: TaskId,
     pub(crate) nodes: Vec<NodeId>,
@@ -235,8 +243,30 @@ pub(crate) struct Carrying {
     pub(crate) restarts_by_itself: bool,
     /// Whether the job may give way.
     pub(crate) is_preemptible: bool,
-    /// The other nodes that store the record of the job.
+}
+
+/// The answer to [`Request::Starts`].
+#[derive(Debug)]
+pub(crate) struct Starts {
+    /// The task of the job's present attempt, and whether it runs or waits.
+    pub(crate) task: TaskId,
+    pub(crate) is_running: bool,
+    pub(crate) command: SharedSpec,
+    /// The node on which the job was submitted, if it is detached.
+    pub(crate) origin: Option<NodeId>,
+    /// The manifests of the submitted files, and of the edits and results.
+    pub(crate) files: FileHash,
+    pub(crate) latest: Option<FileHash>,
+    /// The job whose record the holders store: for an element, its array.
+    pub(crate) stored_with: JobId,
+    /// The other nodes that store that record.
     pub(crate) holders: Vec<NodeId>,
+}
+
+impl Starts {
+    pub(crate) fn running(&self) -> Option<Attempt> {
+        self.is_running.then_some(self.task.attempt)
+    }
 }
 
 /// The answer to [`Request::Elements`], and how far the search is now.

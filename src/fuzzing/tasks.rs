@@ -108,7 +108,7 @@ async fn task_folder(root: &Path, files: &Files, from: u64, latest: Latest) -> O
     read_output(&tasks, task, from, ending.totals).await?;
     tasks.latest(tasks.outputs(task), ending.totals, latest).await.ok()?;
     let opened = WorkFolder::open(path.clone(), None).ok()??;
-    opened.removed(|_| true).ok()?;
+    opened.changes.deleted(&opened.top.folder, |_| true);
     Checksums::of(&opened).damaged(b"", &manifest()).is_empty().then_some(())
 }
 

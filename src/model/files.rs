@@ -263,6 +263,15 @@ impl Manifest {
         })
     }
 
+    /// Some of its entries, and the folders that they are in.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn with_folders<'a>(&self, some: impl Iterator<Item = &'a Entry>) -> Vec<Entry> {
+        let paths: BTreeSet<&[u8]> = some.flat_map(|entry| ancestors(&entry.path)).collect();
+        let entry =
+            |path| self.find(path).cloned().unwrap_or_else(|| Entry::new(path, Kind::Folder));
+        paths.into_iter().map(entry).collect()
+    }
+
     /// Whether this is the topmost folder or one in the manifest.
     pub fn has_folder(&self, path: &[u8]) -> bool {
         path.is_empty() || self.find(path).is_some_and(|entry| entry.kind == Kind::Folder)
@@ -300,6 +309,21 @@ impl Kind {
 pub fn split(path: &[u8]) -> (&[u8], &[u8]) {
     let slash = path.iter().rposition(|byte| *byte == b'/');
     slash.map_or((&[], path), |at| (&path[..at], &path[at + 1..]))
+}
+
+/// Where Python stores compiled modules.
+#[cfg(feature = "daemon")]
+pub(crate) const BYTECODE: &str = "__pycache__";
+
+/// What SQLite adds to the name of a database for its journal, the index of its write-ahead log,
+/// and that log. A database with the wrong one of these files is corrupt.
+#[cfg(feature = "daemon")]
+pub(crate) const SIDE_FILES: [&str; 3] = ["-journal", "-shm", "-wal"];
+
+/// The path of the database to which a file with this path would belong.
+#[cfg(feature = "daemon")]
+pub(crate) fn database_of(path: &[u8]) -> Option<&[u8]> {
+    SIDE_FILES.iter().find_map(|end| path.strip_suffix(end.as_bytes()))
 }
 
 /// A path and the folders that it is in, without the topmost one.

@@ -171,7 +171,7 @@ impl Presented {
 }
 
 /// Covers what decides which code runs. It names each field, so that a version with more fields
-/// gets the same hash. The carried results change from attempt to attempt.
+/// gets the same hash. The carried results and edits change from attempt to attempt.
 fn hash(command: &TaskSpec) -> [u8; 32] {
     let TaskSpec { args, env, chdir, stdin, packages, installer, .. } = command;
     let files = command.files.as_ref().map(|files| (files.manifest, &files.folder));

@@ -124,6 +124,9 @@ pub(crate) struct Lent {
     pub(crate) phase: JobPhase,
     /// The files and folders. The files that the new job has itself stay as they are.
     pub(crate) paths: Vec<ByteBuf>,
+    /// How many files and links the job gets there.
+    #[serde(default)]
+    pub(crate) files: usize,
     /// The submitter's daemon adds them, because it may be off when the new job starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) tasks: Vec<Ran>,

@@ -32,6 +32,15 @@ pub(crate) fn literal(pattern: &str) -> &str {
     pattern[..wildcard].rsplit_once('/').map_or("", |(folder, _)| folder)
 }
 
+/// Whether a pattern may mean a path, or something in it. Wildcards count as matching.
+#[cfg(feature = "daemon")]
+pub(crate) fn may_match(patterns: &[String], path: &[u8]) -> bool {
+    use super::files::is_in_or_at;
+
+    let mut starts = patterns.iter().map(|pattern| literal(pattern).as_bytes());
+    starts.any(|start| is_in_or_at(path, start) || is_in_or_at(start, path))
+}
+
 /// Which files of a task a client wants.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Wanted {

@@ -9,6 +9,7 @@ use crate::support::{call, code, mesh, mesh_of_users, on_all_nodes, program, ski
 
 mod checkpoints;
 mod databases;
+mod edits;
 mod guards;
 mod messages;
 mod project;

@@ -77,6 +77,14 @@ impl Client {
         matches!(self.presence(node).await, Ok(Some(Presence::Away)))
     }
 
+    /// The same for any of the nodes that have results of a job.
+    pub(crate) async fn is_any_node_away(&self, job: &JobView) -> bool {
+        let Some(gang) = &job.gang else { return self.is_node_away(job).await };
+        let nodes = self.nodes().await.unwrap_or_default();
+        let mut away = nodes.iter().filter(|node| node.state.presence() == Presence::Away);
+        away.any(|node| gang.tasks.iter().any(|task| task.node_name == node.name))
+    }
+
     /// `None` if the daemon has not heard of the node with this id.
     pub(crate) async fn presence(&self, node: &str) -> Result<Option<Presence>, ClientError> {
         Ok(self.members().await?.iter().find(|it| it.id == node).map(|it| it.state.presence()))

@@ -1,9 +1,9 @@
-//! The git commits of jobs' projects, and the times of later edits.
+//! The git commits of jobs' projects, and later edits.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{Client, ClientError, Method, escape, lost};
+use super::{Attached, Client, ClientError, Method, escape, lost};
 
 /// `PUT` and `GET /v1/jobs/{job}/revision`: from which git commit a job was submitted, and what was
 /// not committed.
@@ -35,6 +35,17 @@ impl Client {
         let body = serde_json::to_vec(edited).map_err(lost)?;
         let path = self.jobs_path(&format!("/{}/edited", escape(job)));
         self.exchange(Method::PUT, &path, body.into()).await
+    }
+
+    /// Connects to the home of a job, which keeps edits for the job's next start.
+    pub(crate) async fn edits(
+        &self,
+        job: &str,
+        running: Option<u64>,
+    ) -> Result<Attached, ClientError> {
+        let query = running.map(|attempt| format!("?running={attempt}")).unwrap_or_default();
+        let path = self.jobs_path(&format!("/{}/edits{query}", escape(job)));
+        self.upgrade(Method::POST, &path, bytes::Bytes::new()).await
     }
 
     pub(crate) async fn edited(&self, job: &str) -> Result<Option<Edited>, ClientError> {

@@ -378,7 +378,7 @@ impl<'a> Session<'a> {
                 submission.save(job, self.printer);
             }
             if let Some(expected) = self.expected.take() {
-                expected.save(job);
+                expected.save(job, self.printer);
             }
         }
         match frame {

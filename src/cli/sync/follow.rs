@@ -84,7 +84,7 @@ impl Following {
         };
         match start() {
             Ok(_) => printer.message(&format!(
-                "your edits are sent once the job has started; to see conflicts: gpuvine sync {job}"
+                "your edits are sent in the background; to see conflicts: gpuvine sync {job}"
             )),
             Err(failure) => {
                 printer.error(&failure.hint(format!("to send edits: gpuvine sync --watch {job}")));
@@ -114,11 +114,11 @@ pub(super) async fn watch(
     }
 }
 
-/// `None` if the job does not run. Its home and its node may differ from those of the last round.
+/// `None` if the job takes no edits. Its home and its node may differ from those of the last round.
 async fn round(syncer: &mut Syncer, job: &str, client: &Client) -> Result<Option<Synced>, Error> {
     let (home, job) = client.find(job).await?;
-    match job.state {
-        JobStatus::Running => syncer.send([client, &home], &job).await.map(Some),
-        _ => Ok(None),
+    if job.array.is_some() && job.state != JobStatus::Running {
+        return Ok(None);
     }
+    syncer.send([client, &home], &job).await
 }

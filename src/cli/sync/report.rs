@@ -33,13 +33,22 @@ pub(super) struct Report<'a> {
     warned: BTreeSet<(Vec<u8>, &'static str)>,
     /// How many rounds in a row have failed.
     failures: u64,
+    /// How many rounds in a row could not store the edits for the next start.
+    unstored: u64,
     /// Whether the user was told that edits do not arrive.
     is_interrupted: bool,
 }
 
 impl<'a> Report<'a> {
     pub(super) const fn new(printer: &'a Printer, quiet: bool) -> Self {
-        Self { printer, quiet, warned: BTreeSet::new(), failures: 0, is_interrupted: false }
+        Self {
+            printer,
+            quiet,
+            warned: BTreeSet::new(),
+            failures: 0,
+            unstored: 0,
+            is_interrupted: false,
+        }
     }
 
     /// Waits for a round, and says so if that takes long.
@@ -74,6 +83,12 @@ impl<'a> Report<'a> {
         if std::mem::take(&mut self.is_interrupted) {
             self.printer.message(&format!("your edits reach job {job} again"));
         }
+        self.unstored = if synced.unstored.is_some() { self.unstored + 1 } else { 0 };
+        if let Some(why) = &synced.unstored
+            && self.unstored == 2
+        {
+            self.warn_of_restart(why, job);
+        }
         // The next round offers such a file again.
         synced.skipped.retain(|_, why| *why != Skipped::Changing);
         let has_warned = self.warn(&synced, syncer, job);
@@ -82,6 +97,13 @@ impl<'a> Report<'a> {
             // Edits are wanted even if nobody reads this.
             let _ = self.summarize(&synced, job);
         }
+    }
+
+    pub(super) fn warn_of_restart(&self, why: &str, job: &str) {
+        self.printer.message(&format!(
+            "job {job} has your edits, but would lack them after a restart: {why}; to try again: \
+             gpuvine sync {job}"
+        ));
     }
 
     /// Names the files that were skipped for a new reason. Returns whether there are any.
@@ -101,7 +123,7 @@ impl<'a> Report<'a> {
     }
 
     pub(super) fn summarize(&self, synced: &Synced, job: &str) -> Result<Exit, Failure> {
-        let Synced { written, bytes, deleted, skipped } = synced;
+        let Synced { written, bytes, deleted, skipped, .. } = synced;
         if self.printer.json {
             let describe = |(path, why): (&Vec<u8>, &Skipped)| json!({ "path": String::from_utf8_lossy(path), "reason": reason(why) });
             let skipped: Vec<_> = skipped.iter().map(describe).collect();

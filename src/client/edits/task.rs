@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde_bytes::ByteBuf;
 
 use crate::client::Error;
-use crate::client::project::editable::path_of;
+use crate::client::project::editable::{Seen, path_of};
 use crate::client::task_files::{TaskFiles, give};
 use crate::content::edits::{Returned, version_of};
 use crate::content::{FetchError, PrivateFolders, Serve, hash, in_time, opener};
@@ -21,16 +21,22 @@ use crate::wire::stream::{Ends, StreamError};
 /// Most pages in a list of results. A node needs far fewer.
 const RESULT_PAGES_MAX: usize = 1_000;
 
-/// What this machine knows of the project of a task.
+/// What this machine knows of the project of a task, or of the one with which a job will start.
 #[derive(Default)]
 pub(super) struct Task {
     pub(super) state: ProjectState,
     pub(super) common: BTreeMap<ByteBuf, Version>,
     /// The tag of `common`, unless that has to be read again.
     tag: Option<u64>,
+    pub(super) seen: Seen,
 }
 
 impl Task {
+    /// A task that starts with the edits that are `seen`.
+    pub(super) fn with_edits(seen: Seen) -> Self {
+        Self { seen, ..Self::default() }
+    }
+
     /// Asks the node what has changed there: another `sync` may have run, or another attempt.
     pub(super) async fn refresh(&mut self, files: &TaskFiles<'_>) -> Result<(), Error> {
         let tag = self.tag;

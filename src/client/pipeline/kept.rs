@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use crate::api::client::Client;
 use crate::api::disk::DiskKind;
 use crate::api::{DeliveryState, JobView};
-use crate::client::results::index_of;
+use crate::client::index_of;
 use crate::client::task_files::TaskFiles;
 use crate::model::array::Array;
 use crate::model::pipeline::Stage;

@@ -9,6 +9,7 @@ use super::kept::{has_arrived, is_removed};
 use crate::api::client::{Client, ClientError};
 use crate::api::{Code, DeliveryState, JobView};
 use crate::client::Error;
+use crate::client::index_of;
 use crate::client::results::pattern;
 use crate::client::start_files::EarlierStage;
 use crate::clock;
@@ -159,6 +160,7 @@ impl Stages {
             data: patterns("--data=").collect(),
             is_here,
             is_coming: is_on_way && !is_foreign,
+            is_indexed: pipeline.shared.is_empty() && index_of(root).has_arrived(&job.id).is_some(),
             submitted: time(&job.submitted).map(as_file_time),
         };
         let (is_named, ended) = (has_results(job), time(&job.ended));

@@ -5,6 +5,7 @@ use std::ffi::{OsStr, OsString};
 use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use serde_bytes::{ByteBuf, Bytes};
 
@@ -16,7 +17,7 @@ use crate::client::project::outgoing::{Asked, Private, may_leave};
 use crate::content::PrivateFolders;
 use crate::content::edits::version_of;
 use crate::content::ranks::is_of_other_rank;
-use crate::model::edits::{ProjectState, Skipped, Version};
+use crate::model::edits::{PAGE, ProjectState, Skipped, Version};
 use crate::model::files::{Entry, Kind, Manifest, ancestors, is_in_or_at, split};
 
 /// A project whose edits go to a job.
@@ -80,10 +81,47 @@ impl Memory {
     }
 }
 
+/// What this process has offered to a job. Only later edits are offered again, so a copy of the
+/// project that nobody edits does not undo the edits from another copy.
+#[derive(Clone, Default)]
+pub(in crate::client) struct Seen {
+    /// The project after the last round. `None` if everything has to be offered.
+    project: Option<Arc<Manifest>>,
+    /// The paths that the job has not taken then.
+    skipped: BTreeSet<Vec<u8>>,
+}
+
+impl Seen {
+    pub(in crate::client) fn is_empty(&self) -> bool {
+        self.project.is_none()
+    }
+
+    /// Whether a project may have anything to offer.
+    pub(in crate::client) fn lacks(&self, project: &Editable) -> bool {
+        !self.skipped.is_empty() || self.project.as_ref() != Some(&project.manifest)
+    }
+
+    pub(in crate::client) fn update(
+        &mut self,
+        project: &Editable,
+        skipped: &BTreeMap<Vec<u8>, Skipped>,
+    ) {
+        // A node names only so many.
+        self.project = (skipped.len() < PAGE).then(|| Arc::clone(&project.manifest));
+        self.skipped = skipped.keys().cloned().collect();
+    }
+
+    /// `entry` is what the project has at the path.
+    fn is_new(&self, path: &[u8], entry: Option<&Entry>) -> bool {
+        self.project.as_ref().is_none_or(|project| project.find(path) != entry)
+            || ancestors(path).any(|above| self.skipped.contains(above))
+    }
+}
+
 /// The project as it is.
 pub(in crate::client) struct Editable {
     root: PathBuf,
-    manifest: Manifest,
+    manifest: Arc<Manifest>,
     results: Option<Earlier>,
     pub(in crate::client) private_folders: PrivateFolders,
     /// The folders in which an edit can appear.
@@ -130,21 +168,24 @@ impl Editable {
         check_included(source, &found, &held_back)?;
         held_back.extend(memory.hold_back_large(source, &mut found));
         let private_folders = std::mem::take(&mut found.private_folders);
-        let manifest = memory.hashes.manifest(&root, found)?;
+        let manifest = memory.hashes.manifest(&root, found)?.into();
         Ok(Self { root, manifest, results, private_folders, folders, left_out, held_back })
     }
 
-    /// What differs from the common versions, with the folders above it. Blocks.
-    pub(in crate::client) fn changes(&self, common: &BTreeMap<ByteBuf, Version>) -> Manifest {
-        let differs = |entry: &&Entry| common.get(&entry.path) != Some(&version_of(&entry.kind));
-        let changed = self.manifest.entries.iter().filter(differs);
-        let paths: BTreeSet<&[u8]> = changed.flat_map(|entry| ancestors(&entry.path)).collect();
-        let entry = |path: &[u8]| {
-            self.manifest.find(path).cloned().unwrap_or_else(|| Entry::new(path, Kind::Folder))
-        };
+    /// What is new and differs from the common versions, with the folders above it. Blocks.
+    pub(in crate::client) fn changes(
+        &self,
+        common: &BTreeMap<ByteBuf, Version>,
+        seen: &Seen,
+    ) -> Manifest {
+        let changed = self.manifest.entries.iter().filter(|entry| {
+            common.get(&entry.path) != Some(&version_of(&entry.kind))
+                && seen.is_new(&entry.path, Some(entry))
+        });
+        let deleted = common.keys().filter(|path| self.is_deleted(path) && seen.is_new(path, None));
         Manifest {
-            entries: paths.into_iter().map(entry).collect(),
-            removed: common.keys().filter(|path| self.is_deleted(path)).cloned().collect(),
+            entries: self.manifest.with_folders(changed),
+            removed: deleted.cloned().collect(),
             growing: Vec::new(),
         }
     }

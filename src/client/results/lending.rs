@@ -49,13 +49,14 @@ impl Lending {
                 });
 
             let mixed: BTreeSet<&[u8]> = unwanted.into_iter().flat_map(ancestors).collect();
+            let files = lent.len();
             let mut paths = BTreeSet::new();
             for path in lent {
                 paths.extend(ancestors(path).take_while(|above| !mixed.contains(above)).last());
             }
             if !paths.is_empty() {
                 let paths = paths.into_iter().map(|path| path.to_vec().into()).collect();
-                plan.push(Lent { job: *job, phase: *phase, paths, tasks: Vec::new() });
+                plan.push(Lent { job: *job, phase: *phase, paths, files, tasks: Vec::new() });
             }
         }
         plan

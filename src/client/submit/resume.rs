@@ -3,45 +3,35 @@
 //! Results that have not arrived are downloaded first if they are small. Large results go from node
 //! to node, whether or not this machine has them.
 
+mod unarrived;
+
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use rustix::process::{Pid, test_kill_process};
-
 use super::Sender;
-use crate::api::client::{ClientError, Presence};
-use crate::api::{Code, DeliveryState, JobStatus, JobView, Results, Submit};
+use crate::api::client::ClientError;
+use crate::api::{Code, JobStatus, JobView, Results, Submit};
 use crate::client::Error;
-use crate::client::progress::{Notice, TRY_AGAIN};
+use crate::client::index_of;
+use crate::client::progress::{Notice, Progress};
 use crate::client::project::upload::Sent;
 use crate::client::results::lending::Lending;
-use crate::client::results::{Arriving, DATABASES, index_of, nodes_of};
+use crate::client::results::{Arriving, DATABASES, nodes_of};
 use crate::client::start_files::StartFiles;
 use crate::client::task_files::{Refused, TaskFiles};
-use crate::content::checkpoint::LARGE_FILE;
+use crate::content::checkpoint::{LARGE_FILE, LENT_FILE_MIN};
 use crate::content::index::{IndexedJob, ResultIndex};
 use crate::content::{Destination, Difference, Listing, Selection};
 use crate::model::compat::features::Release;
-use crate::model::compat::sentences::Sentence;
 use crate::model::files::Entry;
 use crate::model::id::JobId;
 use crate::model::results::{Wanted, literal};
-use crate::model::text::{printable, printable_bytes};
-use crate::model::time::Duration;
+use crate::model::text::printable_bytes;
 use crate::{clock, spawn};
 
-/// So many of the latest jobs are looked at.
+/// So many of the latest ended jobs are looked at.
 const JOBS_MAX: usize = 16;
-
-/// A download that is under way gets so long to finish. A short one then needs no other node.
-const FINISHED_WITHIN: Duration = Duration::from_secs(2);
-
-/// How long a machine that has just woken up may take to find a node.
-const FOUND_WITHIN: Duration = Duration::from_secs(10);
-
-/// Of the results that are here, smaller files are uploaded.
-const LENT_FILE_MIN: u64 = 500_000;
 
 /// Each job copies all that it starts with, so older jobs lend nothing beyond so many bytes.
 const LENT_BYTES_MAX: u64 = 50_000_000_000;
@@ -69,10 +59,17 @@ pub(crate) struct Expected {
 }
 
 impl Expected {
-    pub(crate) fn save(&self, job: &JobView) {
+    pub(crate) fn save(&self, job: &JobView, progress: &dyn Progress) {
         // Each element of an array has results of its own.
-        if job.array.is_none() {
-            self.index.add_job(IndexedJob { id: job.id.clone(), ..*self.job.clone() });
+        if job.array.is_none()
+            && let Err(error) =
+                self.index.add_job(IndexedJob { id: job.id.clone(), ..*self.job.clone() })
+        {
+            progress.message(&format!(
+                "cannot write {}: {error}; before the next job, wait for the results of job {}",
+                self.index.path().display(),
+                job.id
+            ));
         }
     }
 }
@@ -92,8 +89,9 @@ struct Lender {
     job: JobView,
     arriving: Arriving,
     listing: Arc<Listing>,
-    /// See [`IndexedJob::continues`].
+    /// See [`IndexedJob::continues`] and [`IndexedJob::is_fresh`].
     continues: BTreeSet<String>,
+    is_fresh: bool,
 }
 
 impl Resumed {
@@ -111,10 +109,7 @@ impl Resumed {
         let selection = Selection::new(&results.wanted.patterns).map_err(std::io::Error::other)?;
         let search = Search { user, start, root: results.root.clone(), index, selection };
         let mut lenders = Vec::new();
-        let is_open = |job: &IndexedJob| !job.has_arrived && !job.is_given_up;
-        let jobs = search.latest_jobs(|job| is_open(job) || job.is_fresh);
-        let since_fresh = jobs.split_inclusive(|job| job.is_fresh).next().unwrap_or_default();
-        for job in since_fresh.iter().rev().filter(|job| is_open(job)) {
+        for job in Box::pin(search.open_jobs()).await?.iter().rev() {
             lenders.extend(Box::pin(search.download_or_borrow(job)).await?);
         }
         Box::pin(search.borrow_arrived(&mut resumed.lending)).await?;
@@ -166,12 +161,11 @@ impl Search<'_> {
     /// Some of the jobs that write into the new job's `--out` paths, the latest first.
     fn latest_jobs(&self, is_meant: impl Fn(&IndexedJob) -> bool) -> Vec<IndexedJob> {
         let jobs = self.index.jobs().into_iter().rev().filter(|job| {
-            let mut paths = job.results.wanted.patterns.iter().take(job.results.named.len());
             is_meant(job)
                 && !self.start.inherits_from_node(&job.id)
-                && paths.any(|pattern| self.selection.reaches(literal(pattern).as_bytes()))
+                && out_paths(job).any(|path| self.selection.reaches(path))
         });
-        jobs.take(JOBS_MAX).collect()
+        jobs.collect()
     }
 
     /// `None` if the job has not ended, or is unknown to this daemon.
@@ -181,109 +175,6 @@ impl Search<'_> {
             Err(ClientError::Api(error)) if error.is(Code::NoSuchJob) => Ok(None),
             Err(error) => Err(error.into()),
         }
-    }
-
-    /// An ended job whose results have not arrived, also after a short wait for their download.
-    async fn unarrived(&self, indexed: &IndexedJob) -> Result<Option<JobView>, Error> {
-        let asked = clock::now();
-        while let Some(job) = self.ended(&indexed.id).await? {
-            let presence = match &job.node {
-                Some(node) if job.state != JobStatus::Lost => {
-                    self.user.client.presence(node).await?
-                }
-                _ => Some(Presence::Gone),
-            };
-            if presence == Some(Presence::Gone)
-                || job.results.as_ref().is_some_and(DeliveryState::is_final)
-                || job.files_removed.is_some()
-                || self.index.has_arrived(&job.id) == Some(true)
-            {
-                break;
-            }
-
-            let waited = clock::now().since(asked);
-            if presence != Some(Presence::Up) {
-                if waited >= FOUND_WITHIN {
-                    self.do_without(&job, &format!("{} is not up", nodes_of(&job)))?;
-                    break;
-                }
-            } else if !is_downloading(indexed, &job)
-                || waited >= FINISHED_WITHIN && self.may_borrow().await?
-            {
-                return Ok(Some(job));
-            }
-            tokio::time::sleep(TRY_AGAIN).await;
-        }
-        Ok(None)
-    }
-
-    /// Refuses the new job, unless its user chooses the older files.
-    fn do_without(&self, job: &JobView, why: &str) -> Result<(), Error> {
-        let refusal = not_here(&job.id, why);
-        let question = format!("{}; start with the files that are here?", refusal.error.message);
-        if !self.user.progress.can_ask() || !self.user.progress.confirm(&question)? {
-            return Err(refusal.hint("to start with the files that are here, submit in a terminal"));
-        }
-        self.index.give_up(&job.id);
-        Ok(())
-    }
-
-    /// The refusal of a single node is final. One of several nodes may only be off.
-    fn on_refusal(&self, job: &JobView, why: &str) -> Result<(), Error> {
-        if Sentence::of(why) != Some(Sentence::FilesRemoved) {
-            let why = printable(why);
-            if job.gang.is_some() {
-                return self.do_without(job, &why);
-            }
-            let warning = format!("the job starts without the results of job {}: {why}", job.id);
-            self.user.progress.message(&warning);
-        }
-        self.index.give_up(&job.id);
-        Ok(())
-    }
-
-    /// Returns the job if the new job has to get its results from its nodes.
-    async fn download_or_borrow(&self, indexed: &IndexedJob) -> Result<Option<Lender>, Error> {
-        let what = format!("getting the results of job {}", indexed.id);
-        let mut notice = self.notice();
-        let Some(job) = notice.during(|| what.clone(), self.unarrived(indexed)).await? else {
-            return Ok(None);
-        };
-        let lender = match notice.during(|| what, self.list(indexed, job.clone())).await {
-            Ok(Ok(lender)) => lender,
-            Ok(Err(Refused(why))) => return self.on_refusal(&job, &why).map(|()| None),
-            Err(error) if error.error.is(Code::NoFiles) => return Ok(None),
-            Err(error) => return self.do_without(&job, &error.error.message).map(|()| None),
-        };
-
-        let missing = lender.difference().await?.missing;
-        let may_borrow = self.may_borrow().await?;
-        let is_abandoned = job.results.is_none() && !is_downloading(indexed, &job);
-        if is_abandoned && (bytes_of(&missing) < LARGE_FILE || !may_borrow) {
-            match self.download(&lender).await {
-                Err(error) if may_borrow => tracing::debug!(?error, "cannot download results"),
-                done => return done.map(|()| None),
-            }
-        }
-        if !may_borrow && missing.iter().any(|entry| self.selection.has(&entry.path)) {
-            return self.do_without(&job, "their download is not finished").map(|()| None);
-        }
-        Ok(may_borrow.then_some(lender))
-    }
-
-    async fn download(&self, Lender { job, arriving, .. }: &Lender) -> Result<(), Error> {
-        let Sender { client, progress, quiet } = self.user;
-        let received = Box::pin(arriving.receive(job, client, &mut self.notice())).await?;
-        arriving.sync()?;
-        if received.is_all {
-            client.confirm_job(job, false).await;
-        }
-
-        let summary = (!quiet && received.receipt.files > 0).then_some(&received.summary);
-        for line in summary.into_iter().chain(&received.notes) {
-            progress.message(&format!("the results of job {} came first: {line}", job.id));
-        }
-        Ok(())
     }
 
     async fn list(
@@ -297,14 +188,18 @@ impl Search<'_> {
             Ok(listing) => Arc::new(listing),
             Err(why) => return Ok(Err(why)),
         };
-        if let Some((_, why)) = listing.left_out.iter().find(|(path, _)| path.is_empty()) {
-            return Ok(Err(Refused(why.clone())));
-        }
 
         let results = Results { root: self.root.clone(), ..indexed.results.clone() };
         let arriving = Arriving::new(results, Some(self.index.clone()))?;
         let id = indexed.id.parse().map_err(std::io::Error::other)?;
-        Ok(Ok(Lender { id, job, arriving, listing, continues: indexed.continues.clone() }))
+        Ok(Ok(Lender {
+            id,
+            job,
+            arriving,
+            listing,
+            continues: indexed.continues.clone(),
+            is_fresh: indexed.is_fresh,
+        }))
     }
 
     /// A shared path begins with the files of this machine, and earlier versions ignore lent files.
@@ -318,7 +213,8 @@ impl Search<'_> {
     async fn borrow_missing(&self, lender: &Lender, resumed: &mut Resumed) -> Result<(), Error> {
         let Resumed { lending, continues, .. } = resumed;
         let Sender { progress, quiet, .. } = self.user;
-        let Difference { mut missing, deleted, conflict } = lender.difference().await?;
+        let Difference { mut missing, deleted, conflict, unsent } = lender.difference().await?;
+        let conflict = if lender.is_fresh { conflict.or(unsent) } else { conflict };
         missing.retain(|entry| self.selection.has(&entry.path));
         if let Some(path) = conflict.filter(|path| self.selection.has(path)) {
             progress.message(&format!(
@@ -370,7 +266,8 @@ impl Search<'_> {
         let mut notice = self.notice();
         let mut bytes = 0;
         let mut path_bytes = 0;
-        for indexed in self.latest_jobs(|job| writers.contains(&job.id)) {
+        for indexed in self.latest_jobs(|job| writers.contains(&job.id)).into_iter().take(JOBS_MAX)
+        {
             let own = large.iter().filter(|(_, common)| common.job == indexed.id);
             let own = own.map(|(path, _)| path.to_vec()).collect();
             let found =
@@ -397,10 +294,11 @@ impl Search<'_> {
         paths: Vec<Vec<u8>>,
     ) -> Option<(Lender, Vec<Entry>)> {
         let job = self.ended(&indexed.id).await.ok()??;
-        if job.state == JobStatus::Lost || self.user.client.is_node_away(&job).await {
+        if job.state == JobStatus::Lost || self.user.client.is_any_node_away(&job).await {
             return None;
         }
-        let lender = self.list(indexed, job).await.ok()?.ok()?;
+        let lender =
+            self.list(indexed, job).await.ok()?.ok().filter(|lender| !lender.lacks_part())?;
 
         let equal = lender.blocking(move |destination, listing| {
             let listed = paths.iter().filter_map(|path| listing.manifest.find(path));
@@ -412,6 +310,11 @@ impl Search<'_> {
 }
 
 impl Lender {
+    /// Whether a task of the job was lost or does not answer. Its nodes then lend nothing.
+    fn lacks_part(&self) -> bool {
+        self.listing.left_out.iter().any(|(path, _)| path.is_empty())
+    }
+
     async fn difference(&self) -> Result<Difference, Error> {
         Ok(self.blocking(Destination::compare).await?.map_err(std::io::Error::other)?)
     }
@@ -443,13 +346,10 @@ impl Lender {
     }
 }
 
-/// Whether the daemon or a `gpuvine run` is getting the results of a job.
-fn is_downloading(indexed: &IndexedJob, job: &JobView) -> bool {
-    let Some((boot, process)) = &indexed.downloader else {
-        return job.results == Some(DeliveryState::Coming);
-    };
-    let pid = i32::try_from(*process).ok().and_then(Pid::from_raw);
-    *boot == clock::boot() && pid.is_some_and(|pid| test_kill_process(pid).is_ok())
+/// The `--out` paths of a job, each up to its first wildcard.
+fn out_paths(job: &IndexedJob) -> impl Iterator<Item = &[u8]> {
+    let named = job.results.wanted.patterns.iter().take(job.results.named.len());
+    named.map(|pattern| literal(pattern).as_bytes())
 }
 
 fn bytes_of(entries: &[Entry]) -> u64 {

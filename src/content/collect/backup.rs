@@ -7,10 +7,10 @@ use serde_bytes::ByteBuf;
 
 use super::{CollectError, Collected, Source};
 use crate::content::selection::Selection;
-use crate::content::sqlite::{Database, database_of};
+use crate::content::sqlite::Database;
 use crate::fs::logs::is_log;
 use crate::model::compat::reasons::Omission;
-use crate::model::files::{Kind, Manifest};
+use crate::model::files::{Kind, Manifest, database_of};
 
 impl Source {
     /// Works like [`Self::read`], but takes no file at all if one is being written. That file is

@@ -11,14 +11,16 @@ use crate::clock;
 use crate::content::hash;
 use crate::content::hashing::{hash_finished, hash_start};
 use crate::content::serve::Serve;
-use crate::content::sqlite::{Database, database_of, is_database};
+use crate::content::sqlite::{Database, is_database};
 use crate::content::whole::{UNFLUSHED_SECS, Version, Watch, Writers, is_active};
 use crate::fs::below::{open_below, open_file_below};
 use crate::fs::lane::Lane;
 use crate::fs::logs::{is_log, is_record};
 use crate::fs::stamp::Stamp;
 use crate::model::compat::reasons::Omission;
-use crate::model::files::{Entry, FileHash, Kind, Manifest, ManifestError, is_in_or_at, split};
+use crate::model::files::{
+    Entry, FileHash, Kind, Manifest, ManifestError, database_of, is_in_or_at, split,
+};
 use crate::runtime::modified;
 
 /// Why a file of a lost task is left out.

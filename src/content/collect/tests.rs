@@ -5,6 +5,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
 
+use std::os::fd::OwnedFd;
+
 use super::*;
 
 fn source(root: &Path) -> Source {

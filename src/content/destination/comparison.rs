@@ -17,6 +17,8 @@ pub(crate) struct Difference {
     pub(crate) deleted: BTreeSet<Vec<u8>>,
     /// The first file that both the user and the job have changed.
     pub(crate) conflict: Option<Vec<u8>>,
+    /// The first file that the job has written without having got the user's version.
+    pub(crate) unsent: Option<Vec<u8>>,
 }
 
 /// All methods block.
@@ -35,10 +37,11 @@ impl Destination {
             {
                 continue;
             }
-            match this.look(path).and_then(|found| this.keeps(path, &found, entry)) {
+            match this.obstacle(path, this.look(path), entry) {
                 None => difference.missing.push(entry.clone()),
                 Some(Kept::Changed) => _ = difference.conflict.get_or_insert_with(|| path.to_vec()),
-                Some(Kept::Unsent | Kept::Longer) => {}
+                Some(Kept::Unsent) => _ = difference.unsent.get_or_insert_with(|| path.to_vec()),
+                Some(Kept::Longer) => {}
             }
         }
 

@@ -6,10 +6,10 @@ use std::os::fd::OwnedFd;
 use rustix::fs::{AtFlags, statat};
 
 use super::{Destination, permissions, set_time};
-use crate::content::sqlite::{Database, database_of, is_database};
+use crate::content::sqlite::{Database, is_database};
 use crate::fs::below::open_file_below;
 use crate::fs::stamp::Stamp;
-use crate::model::files::{Entry, split};
+use crate::model::files::{Entry, database_of, split};
 use crate::model::text::printable_bytes;
 
 impl Destination {

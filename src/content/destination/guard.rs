@@ -8,9 +8,9 @@ use serde_bytes::{ByteBuf, Bytes};
 
 use super::Destination;
 use crate::content::checkpoint::{folder_of, is_shard};
-use crate::content::hash;
 use crate::content::index::decision::{Decision, Writer, decide};
 use crate::content::index::{Common, ResultIndex};
+use crate::content::{RankReport, hash};
 use crate::fs::below::open_file_below;
 use crate::fs::stamp::{FileTime, Stamp, is_special};
 use crate::model::files::{Entry, FileHash, Kind, Manifest, is_in_or_at, join, split};
@@ -162,10 +162,24 @@ impl Destination {
 
     /// Why an entry may not replace what has this path here, if so.
     pub(super) fn keeps(&self, here: &[u8], found: &Stat, entry: &Entry) -> Option<Kept> {
-        let size = found.st_size.cast_unsigned();
-        let is_cut = self.interrupted.is_some_and(|it| it.has_cut(entry, size))
-            || folder_of(here).is_some_and(|folder| self.state.lock().cut.contains(folder));
+        let is_cut = self.is_cut(here, entry, found.st_size.cast_unsigned());
         self.protection(here, found).or_else(|| is_cut.then_some(Kept::Longer))
+    }
+
+    /// Whether an entry, or a shard of its checkpoint, looks like the beginning of a longer file.
+    /// The file at its path here has `size` bytes, or none.
+    fn is_cut(&self, here: &[u8], entry: &Entry, size: u64) -> bool {
+        self.is_shorter(here, entry, size)
+            || folder_of(here).is_some_and(|folder| self.state.lock().cut.contains(folder))
+    }
+
+    /// The job may have started with a file from another node that has not arrived here.
+    fn is_shorter(&self, here: &[u8], entry: &Entry, size: u64) -> bool {
+        let Some(interrupted) = self.interrupted else { return false };
+        let state = self.state.lock();
+        let given = state.appendix.rank.as_ref().and_then(|report| report.given.find(here));
+        let given = given.and_then(|given| given.kind.content()).map_or(0, |(_, size)| size);
+        interrupted.has_cut(entry, size.max(given))
     }
 
     /// Finds the checkpoints in which a shard looks cut. The other files would be those of another
@@ -173,20 +187,31 @@ impl Destination {
     pub(super) fn note_cut_shards(&self, manifest: &Manifest) {
         let shards = manifest.entries.iter().filter(|entry| is_shard(&entry.path));
         let folders = shards.filter_map(|entry| {
-            let interrupted = self.interrupted?;
+            self.interrupted?;
             let folder = folder_of(&entry.path)?;
-            let size = self.look(&entry.path)?.st_size.cast_unsigned();
-            interrupted.has_cut(entry, size).then(|| folder.to_vec())
+            let size = self.look(&entry.path).map_or(0, |found| found.st_size.cast_unsigned());
+            self.is_shorter(&entry.path, entry, size).then(|| folder.to_vec())
         });
         let cut = folders.collect();
         self.state.lock().cut = cut;
     }
 
     /// Whether an entry of a running job looks cut. Only the end of the job tells whether it is.
-    pub(super) fn waits_for_end(&self, folder: &OwnedFd, path: &[u8], entry: &Entry) -> bool {
+    pub(super) fn waits_for_end(&self, path: &[u8], entry: &Entry) -> bool {
         self.guard.as_ref().is_some_and(|guard| guard.is_early)
-            && statat(folder, split(path).1, AtFlags::SYMLINK_NOFOLLOW)
-                .is_ok_and(|found| self.keeps(path, &found, entry) == Some(Kept::Longer))
+            && self.obstacle(path, self.look(path), entry) == Some(Kept::Longer)
+    }
+
+    /// Why an entry may not get this path, at which `found` is.
+    pub(super) fn obstacle(&self, here: &[u8], found: Option<Stat>, entry: &Entry) -> Option<Kept> {
+        match found {
+            Some(found) => self.keeps(here, &found, entry),
+            None => {
+                let is_lent = |report: &RankReport| report.given.find(here).is_some();
+                let was_given = self.state.lock().appendix.rank.as_ref().is_some_and(is_lent);
+                (was_given && self.is_cut(here, entry, 0)).then_some(Kept::Longer)
+            }
+        }
     }
 
     /// The name that an entry with this path here gets: another one if the file there is protected.
@@ -201,10 +226,8 @@ impl Destination {
         let Some(Guard { suffix, .. }) = &self.guard else { return Some(name.to_vec()) };
         let mut free = name.to_vec();
         for number in 1.. {
-            let Ok(found) = statat(folder, free.as_slice(), AtFlags::SYMLINK_NOFOLLOW) else {
-                break;
-            };
-            let Some(why) = self.keeps(&join(above, &free), &found, entry) else { break };
+            let found = statat(folder, free.as_slice(), AtFlags::SYMLINK_NOFOLLOW).ok();
+            let Some(why) = self.obstacle(&join(above, &free), found, entry) else { break };
             if self.has(folder, &free, &entry.kind) {
                 return None;
             }

@@ -14,10 +14,9 @@ use serde_bytes::{ByteBuf, Bytes};
 use super::{Destination, State, content_of, permissions, set_time};
 use crate::content::checkpoint::letters;
 use crate::content::collect::may_be_needed;
-use crate::content::sqlite::database_of;
 use crate::fs::stamp::FileTime;
 use crate::model::cbor;
-use crate::model::files::{Entry, Kind, Manifest, join, split};
+use crate::model::files::{Entry, Kind, Manifest, database_of, join, split};
 use crate::runtime::modified;
 
 /// One of these files, as it was written.

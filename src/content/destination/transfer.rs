@@ -18,6 +18,9 @@ use crate::model::text::printable_bytes;
 use crate::model::transfer::ToSource;
 use crate::wire::stream::Ends;
 
+/// A larger file with a name such as `latest.pt` is a checkpoint itself.
+const POINTER_MAX: u64 = 1_024;
+
 impl Destination {
     /// Gets the files of a manifest from the other end, and tells it how that has ended.
     pub(crate) async fn fetch(
@@ -56,7 +59,16 @@ impl Destination {
             let coming = large.filter(|entry| this.is_due(entry)).cloned().collect();
             self.state.lock().coming = Some(coming);
         }
-        this.pass(&manifest, ends, disk).await?;
+        // A file such as `latest` must not name a checkpoint that has not arrived.
+        let (pointers, others): (Vec<_>, Vec<_>) = manifest
+            .entries
+            .iter()
+            .partition(|entry| has_passes && is_small_pointer(&manifest, &entry.path));
+        let paths = |entries: &[&Entry]| entries.iter().map(|entry| entry.path.clone()).collect();
+        this.postponing(paths(&pointers)).pass(&manifest, ends, disk).await?;
+        if !pointers.is_empty() {
+            this.postponing(paths(&others)).pass(&manifest, ends, disk).await?;
+        }
 
         self.state.lock().latest = Arc::clone(&manifest);
         let finish = move || {
@@ -126,7 +138,12 @@ impl Destination {
         let prepare = move || {
             let incoming = Incoming::new(target, manifest)?;
             // The beginning of an outdated version may take the room of the new one.
-            if incoming.target.postponed.is_empty() {
+            if incoming
+                .target
+                .postponed
+                .iter()
+                .all(|path| is_small_pointer(&incoming.manifest, path))
+            {
                 incoming.target.remove_begun(&incoming.manifest);
             }
             check_room(incoming.left, incoming.target.largest(Space::room)).map(|()| incoming)
@@ -142,6 +159,11 @@ impl Destination {
             printable_bytes(&path)
         )))
     }
+}
+
+fn is_small_pointer(manifest: &Manifest, path: &[u8]) -> bool {
+    let size = || Some(manifest.find(path)?.kind.content()?.1);
+    is_pointer(path) && size().is_some_and(|size| size <= POINTER_MAX)
 }
 
 fn is_large(entry: &Entry) -> bool {

@@ -169,8 +169,9 @@ impl<'a> Editor<'a> {
     }
 
     fn save(&mut self) -> io::Result<()> {
-        git_index::show_edits(self.task, &self.copies, &self.placed);
-        self.task.forget_served(&self.placed)?;
+        let edited = self.placed.keys().map(|path| path.as_slice()).collect();
+        git_index::show_edits(&self.task.top.folder, self.task.owner, &self.copies, &edited);
+        self.task.changes.forget_served(&self.placed)?;
         self.copies.add_edits(&std::mem::take(&mut self.placed));
         self.copies.edits.pending.clear();
         self.copies.save_edits(&self.task.path)

@@ -8,17 +8,17 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::fchown;
 
 use rustix::fs::{Mode, OFlags, openat, renameat};
-use serde_bytes::Bytes;
 use sha1::{Digest as _, Sha1};
 use sha2::Sha256;
 
 use crate::best_effort;
 use crate::fs::below::{open_below, open_file_below};
 use crate::model::files::{ancestors, join};
-use crate::runtime::{Copies, GIT, Placed, WorkFolder};
+use crate::runtime::{Copies, GIT};
 
 const INDEX: &[u8] = b"index";
 const INDEX_MAX: u64 = 64 * 1024 * 1024;
@@ -38,31 +38,42 @@ const HAS_MORE_FLAGS: u16 = 0x4000;
 const PATH_LENGTH: u16 = 0x0fff;
 
 /// Clears the marks of edited paths in the project's repository and its submodules. Blocks.
-pub(super) fn show_edits(task: &WorkFolder, copies: &Copies, placed: &Placed) {
+/// `owner` is the user and the group of the task, if those are not the daemon's.
+pub(crate) fn show_edits(
+    project: &OwnedFd,
+    owner: Option<(u32, u32)>,
+    copies: &Copies,
+    edited: &BTreeSet<&[u8]>,
+) {
     let folders: BTreeSet<&[u8]> =
-        placed.keys().flat_map(|path| ancestors(path).chain([&b""[..]])).collect();
+        edited.iter().flat_map(|path| ancestors(path).chain([&b""[..]])).collect();
     for repository in folders.into_iter().filter(|folder| copies.has(&join(folder, GIT))) {
-        if let Err(error) = rewrite(task, repository, placed) {
+        if let Err(error) = rewrite(project, owner, repository, edited) {
             tracing::debug!(%error, "git in a job may not see an edit");
         }
     }
 }
 
-fn rewrite(task: &WorkFolder, repository: &[u8], placed: &Placed) -> io::Result<()> {
-    let folder = open_below(&task.top.folder, &join(repository, GIT))?;
-    let (file, _) = open_file_below(&folder, INDEX, task.owner.map(|(user, _)| user))?;
+fn rewrite(
+    project: &OwnedFd,
+    owner: Option<(u32, u32)>,
+    repository: &[u8],
+    edited: &BTreeSet<&[u8]>,
+) -> io::Result<()> {
+    let folder = open_below(project, &join(repository, GIT))?;
+    let (file, _) = open_file_below(&folder, INDEX, owner.map(|(user, _)| user))?;
     let mut index = Vec::new();
     if file.take(INDEX_MAX).read_to_end(&mut index)? as u64 == INDEX_MAX {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
-    let is_edited = |path: &[u8]| placed.contains_key(Bytes::new(&join(repository, path)));
+    let is_edited = |path: &[u8]| edited.contains(join(repository, path).as_slice());
     let Some(index) = HASHES.into_iter().find_map(|hash| unmarked(&index, hash, is_edited)) else {
         return Ok(());
     };
     best_effort::unlink(&folder, NEW_INDEX);
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
     let mut new = File::from(openat(&folder, NEW_INDEX, flags, Mode::from_raw_mode(0o644))?);
-    if let Some((user, group)) = task.owner {
+    if let Some((user, group)) = owner {
         fchown(&new, Some(user), Some(group))?;
     }
     new.write_all(&index)?;

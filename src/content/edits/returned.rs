@@ -7,22 +7,18 @@
 //! neither the job's other nodes nor its next attempt.
 
 use std::collections::HashSet;
-use std::fs;
 use std::io::Write as _;
 use std::path::Path;
 
 use parking_lot::Mutex;
-use rustix::fs::{Mode, OFlags};
 
 use super::version_of;
+use crate::best_effort;
 use crate::content::hash;
 use crate::fs::stamp::SECOND;
 use crate::model::cbor;
 use crate::model::files::{ENTRIES_MAX, Entry, Kind, Manifest};
-use crate::runtime::WorkFolder;
-
-/// The fingerprints of the results, in the folder of the task.
-const RETURNED: &str = "returned";
+use crate::runtime::{ChangeRecord, WorkFolder};
 
 /// A full list begins again with the present results.
 const FINGERPRINTS_MAX: usize = 2 * ENTRIES_MAX;
@@ -40,13 +36,19 @@ impl Returned {
     /// The results that a task has sent, and those that it has got from earlier attempts. Blocks.
     pub(crate) fn of(task: &WorkFolder) -> Self {
         let mut returned = Self::load(&task.path);
-        task.copies.iter().for_each(|copies| returned.add(&copies.edits.carried));
+        task.changes.copies.iter().for_each(|copies| returned.add(&copies.edits.carried));
         returned
+    }
+
+    /// The results that a home has for the next attempt of a job.
+    pub(crate) fn among(results: &Manifest) -> Self {
+        Self(fingerprints(results).into_iter().collect())
     }
 
     fn load(folder: &Path) -> Self {
         let mut returned = Self::default();
-        returned.add(&fs::read(folder.join(RETURNED)).unwrap_or_default());
+        let bytes_max = 2 * FINGERPRINTS_MAX * size_of::<Fingerprint>();
+        returned.add(&ChangeRecord::Returned.read(folder, bytes_max as u64));
         returned
     }
 
@@ -84,10 +86,13 @@ pub(crate) fn note_returned(folder: &Path, results: &Manifest) {
     let Returned(known) = Returned::load(folder);
     let is_full = known.len() > FINGERPRINTS_MAX;
     new.retain(|it| is_full || !known.contains(it));
-    let position = if is_full { OFlags::TRUNC } else { OFlags::APPEND };
-    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC | position;
+
+    let written = ChangeRecord::Returned.open_append(folder).and_then(|mut file| {
+        if is_full {
+            file.set_len(0)?;
+        }
+        file.write_all(new.as_flattened())
+    });
     // Results can be fetched from a full disk, too.
-    if let Ok(file) = rustix::fs::open(folder.join(RETURNED), flags, Mode::RUSR | Mode::WUSR) {
-        let _ = fs::File::from(file).write_all(new.as_flattened());
-    }
+    best_effort::log("record the results of", folder, written);
 }

@@ -36,7 +36,8 @@ impl Staging {
         wanted: &[u32],
         bytes_max: u64,
     ) -> io::Result<Self> {
-        let is_given = |path: &[u8]| task.copies.as_ref().is_some_and(|copies| copies.has(path));
+        let is_given =
+            |path: &[u8]| task.changes.copies.as_ref().is_some_and(|copies| copies.has(path));
         let (wanted, rest) = choose(offered, wanted, is_given, bytes_max);
         let path = |index: u32| Some(offered.entries.get(index as usize)?.path.clone());
         let too_large = rest.into_iter().filter_map(path).collect();

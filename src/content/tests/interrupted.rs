@@ -3,6 +3,7 @@
 use tokio::io::AsyncReadExt as _;
 
 use super::*;
+use crate::model::folder::FromFolder;
 
 const MB: u64 = 1_000_000;
 
@@ -167,5 +168,41 @@ async fn a_cut_leaves_the_old_checkpoint_or_backup_whole_and_keeps_the_finished_
         assert_eq!(within(99, &serve, fetch).await, Some(4));
         assert_eq!(fs::read(to.path().join("000")).unwrap(), b"new");
         assert_eq!(fs::read_dir(&to).unwrap().count(), 4);
+    }
+}
+
+#[tokio::test]
+async fn metrics_come_before_a_checkpoint_and_its_pointer_after_it() {
+    let place = place();
+    let to = tempfile::tempdir().unwrap();
+    let read = |path| fs::read_to_string(to.path().join(path)).ok();
+    let guard = Guard { since: (i64::MAX, 0), is_early: true, ..Guard::default() };
+    let top = File::open(&to).unwrap().into();
+    let destination = Destination::new(top, Selection::everything()).guard(guard);
+    let model = content(9);
+    let step = |metrics: &str, checkpoint| {
+        let files =
+            [("latest", &b"1"[..]), (checkpoint, &model), ("train.csv", metrics.as_bytes())];
+        named_files(&place.source, &files)
+    };
+
+    let (hash, serve) = step("1", "step-1/model");
+    let fetch = async |ends: &mut Ends| destination.fetch(hash, ends, &serve.disk).await;
+    assert_eq!(within(4, &serve, fetch).await, None);
+    assert_eq!((read("train.csv").as_deref(), read("latest")), (Some("1"), None));
+
+    for (metrics, checkpoint, is_replaced) in
+        [("12", "step-1/model", false), ("123", "step-2/model", true)]
+    {
+        let (hash, serve) = step(metrics, checkpoint);
+        let (near, far) = pipe();
+        let mut far = split(far);
+        let found = FromFolder::Found { manifest: Some(hash), left_out: Vec::new() };
+        far.1.message(&found).await.unwrap();
+        let small = async { destination.fetch_small(&mut split(near), &serve.disk).await };
+
+        tokio::join!(small, answer(&serve, far)).0.unwrap();
+        assert_eq!(read("train.csv").as_deref(), Some(metrics));
+        assert_eq!(destination.are_large_files_replaced(), is_replaced);
     }
 }

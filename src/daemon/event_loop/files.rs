@@ -11,7 +11,7 @@ use crate::core::jobs::{JobRecord, JobState};
 use crate::core::policy::{Action, Principal, Rights};
 use crate::daemon::files::ToStage;
 use crate::daemon::home::carrying::{Occasion, carry, carry_once};
-use crate::daemon::inbox::{Carrying, Which};
+use crate::daemon::inbox::{Carrying, Starts, Which};
 use crate::model::compat::features::Feature;
 use crate::model::files::FileHash;
 use crate::model::id::{JobId, NodeId};
@@ -176,15 +176,15 @@ impl EventLoop {
             return None;
         }
         let spec = record.spec.task.as_ref()?;
-        let carried = spec.carried.clone().filter(|_| !record.cancelled)?;
+        let carried = spec.carried.clone()?;
+        if record.cancelled || carried.wanted.patterns.is_empty() {
+            return None;
+        }
         let failures = record
             .earlier
             .iter()
             .filter(|it| !it.outcome.is_fault_of_node() && !it.outcome.is_requeued())
             .count();
-        let stored_with = self.node.jobs().stored_with(task.job);
-        let holders = self.node.replicas().holders(stored_with).into_iter().flat_map(Holders::all);
-        let holders = holders.filter(|node| *node != self.node.id()).collect();
         let others = self.node.jobs().other_tasks(first).map(|other| match &other.state {
             JobState::Running { place, .. } | JobState::Ended { place: Some(place), .. } => {
                 Some(place.node)
@@ -205,8 +205,35 @@ impl EventLoop {
             restarts_by_itself: record.spec.start.retries > 0
                 || record.spec.leaves_lost_nodes()
                 || record.spec.is_preemptible(),
-            holders,
+        })
+    }
+
+    pub(super) fn keeper_of_edits(&self, job: JobId) -> Option<NodeId> {
+        let record = self.node.jobs().find(job)?;
+        record.spec.task.as_ref()?.carried.as_ref()?;
+        let home = record.copy_of.map_or_else(|| self.node.id(), |ballot| ballot.node);
+        (!record.state.is_ended() && record.spec.array.is_none()).then_some(home)
+    }
+
+    /// A node that is starting a task asks for the manifest in its offer, so that must not change.
+    pub(super) fn starts(&self, job: JobId) -> Option<Starts> {
+        let record = self.node.jobs().find(job).filter(|record| record.copy_of.is_none())?;
+        let command = record.spec.task.clone()?;
+        let stored_with = self.node.jobs().stored_with(job);
+        let holders = self.node.replicas().holders(stored_with).into_iter().flat_map(Holders::all);
+        Some(Starts {
+            task: record.task(),
+            is_running: match record.state {
+                JobState::Running { .. } => true,
+                JobState::Waiting { .. } => false,
+                _ => return None,
+            },
+            files: command.files.as_ref()?.manifest,
+            latest: command.carried.as_ref()?.latest,
+            command,
+            origin: record.spec.origin,
             stored_with,
+            holders: holders.filter(|node| *node != self.node.id()).collect(),
         })
     }
 

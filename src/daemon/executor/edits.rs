@@ -3,12 +3,9 @@
 use super::Served;
 use crate::content::edits;
 use crate::fs::lane::Lane;
-use crate::model::edits::{EditAnswer, EditRequest, PAGE};
+use crate::model::edits::{EditAnswer, EditRequest};
 use crate::runtime::{Keeping, WorkFolder};
 use crate::wire::stream::Ends;
-
-/// Most bytes of fingerprints in one message.
-const RESULTS_PAGE: usize = 64 * 1024;
 
 /// `folder` is that of the task, if the task runs.
 pub(super) async fn serve(
@@ -26,9 +23,7 @@ pub(super) async fn serve(
             let results = keeping.wanted.map(|wanted| wanted.patterns).unwrap_or_default();
             match disk.run(move || edits::describe(&folder, results, tag)).await {
                 Ok((state, common)) => {
-                    for page in common.chunks(PAGE) {
-                        ends.1.message(&EditAnswer::Common(page.to_vec())).await?;
-                    }
+                    edits::send_common(&common, ends).await?;
                     EditAnswer::Project(state)
                 }
                 Err(error) => EditAnswer::Refused { why: error.to_string() },
@@ -36,10 +31,7 @@ pub(super) async fn serve(
         }
         EditRequest::ListResults => {
             let all = disk.run(move || Ok(edits::Returned::of(&folder).encode())).await?;
-            for page in all.chunks(RESULTS_PAGE) {
-                ends.1.message(&EditAnswer::Results(page.to_vec().into())).await?;
-            }
-            EditAnswer::Results(Vec::new().into())
+            edits::send_results(&all, ends).await?
         }
         EditRequest::ApplyEdits { manifest, bytes_max } => {
             ends.1.message(&EditAnswer::Ready).await?;
@@ -58,7 +50,7 @@ pub(super) async fn serve(
 
 fn editable(folder: Option<WorkFolder>) -> Result<WorkFolder, &'static str> {
     let folder = folder.ok_or("the job does not run")?;
-    match folder.copies.as_ref().map(|copies| &copies.edits.root) {
+    match folder.changes.copies.as_ref().map(|copies| &copies.edits.root) {
         Some(Some(_)) => Ok(folder),
         Some(None) => Err("an earlier version of gpuvine has started the job: use `gpuvine cp`"),
         None => Err("the job has started without a project: use `gpuvine cp`"),

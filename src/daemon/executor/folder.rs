@@ -369,8 +369,14 @@ mod tests {
         std::fs::File::create(root.path().join("a")).unwrap().set_len(1 << 43).unwrap();
         let top = std::os::fd::OwnedFd::from(std::fs::File::open(root.path()).unwrap()).into();
         let path = root.path().to_owned();
-        let folder =
-            WorkFolder { top, start: Vec::new(), copies: None, owner: None, path, element: None };
+        let folder = WorkFolder {
+            top,
+            start: Vec::new(),
+            changes: Default::default(),
+            owner: None,
+            path,
+            element: None,
+        };
         let wanted = Wanted {
             folder: Vec::new().into(),
             patterns: vec![String::new()],

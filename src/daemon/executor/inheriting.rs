@@ -1,13 +1,16 @@
 //! Gets the results of the jobs before a task, from the nodes on which those have run.
 
+mod edited;
 mod lent;
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use futures::{FutureExt as _, StreamExt as _, stream};
+use serde_bytes::ByteBuf;
 use tokio::time::timeout;
 
+use self::edited::edited;
 use super::starting::Starting;
 use super::{Caller, Executor};
 use crate::content::ranks::{JobPhase, Joined};
@@ -21,7 +24,7 @@ use crate::daemon::inbox::Request;
 use crate::model::compat::folder_id::FolderId;
 use crate::model::compat::reasons::Omission;
 use crate::model::compat::sentences::Sentence;
-use crate::model::files::{Entry, FileHash, Kind, Manifest, is_in_or_at};
+use crate::model::files::{FileHash, Kind, Manifest, is_in_or_at};
 use crate::model::grant::Refusal;
 use crate::model::id::{JobId, NodeId};
 use crate::model::pipeline::{Plan, Ran, Stage, Whereabouts};
@@ -69,6 +72,8 @@ struct Inheriting<'a> {
     mesh: Snapshot,
     /// The files that the job was submitted with.
     given: Arc<Manifest>,
+    /// See [`Self::find_unedited`].
+    unedited: BTreeSet<ByteBuf>,
     ancestors: Vec<BTreeSet<usize>>,
     /// The position of the stage, and the task, for each source of `merge`.
     sources: Vec<(usize, Ran)>,
@@ -114,6 +119,7 @@ impl Executor {
                 wanted,
                 starting,
                 given,
+                unedited: BTreeSet::new(),
                 mesh: mesh.ok_or(Refusal::NotServing)?,
                 ancestors: planned.ancestors(),
                 sources: Vec::new(),
@@ -163,6 +169,7 @@ impl<'a> Inheriting<'a> {
     }
 
     async fn run(mut self) -> Result<Inputs, Refusal> {
+        self.unedited = Box::pin(self.find_unedited()).await;
         for (position, stage) in self.stages().iter().enumerate().rev() {
             let name = name_of(stage);
             match self.add_stage(position, stage).await {
@@ -241,31 +248,19 @@ impl<'a> Inheriting<'a> {
         }
     }
 
-    /// Names a result in whose place the job gets its user's file. That may be a fresh checkout of
-    /// an old version.
-    fn note_edited(&mut self, stage: &Stage, results: &Manifest) {
-        let is_replaced = |result: &&Entry| {
-            let own = edited(&self.given, stage, &result.path);
-            own.is_some_and(|own| own.kind.content() != result.kind.content())
-        };
-        if let Some(result) = results.entries.iter().find(is_replaced) {
-            let (path, name) = (printable_bytes(&result.path), name_of(stage));
-            self.notices
-                .push(format!("starting with your {path}, which is newer than that of {name}"));
+    async fn tasks_of(&self, stage: &Stage) -> Result<Vec<Ran>, Missing> {
+        if let Some(shared) = &stage.shared {
+            return Ok(vec![Ran { task: shared.task(), node: shared.node, elements: 0..0 }]);
         }
+        self.locate(stage.id).await?.map_err(|why| match Sentence::of(&why) {
+            Some(Sentence::LostWithNode) => Missing::None(why),
+            _ => Missing::Gone(why),
+        })
     }
 
     async fn add_stage(&mut self, position: usize, stage: &Stage) -> Result<(), Missing> {
-        let tasks = match &stage.shared {
-            Some(shared) => vec![Ran { task: shared.task(), node: shared.node, elements: 0..0 }],
-            None => self.locate(stage.id).await?.map_err(|why| match Sentence::of(&why) {
-                Some(Sentence::LostWithNode) => Missing::None(why),
-                _ => Missing::Gone(why),
-            })?,
-        };
-        // The tasks of a job on several nodes have worked as in one folder.
-        let has_ranks = tasks.last().is_some_and(|last| last.task.job == stage.id);
-        for ranks in tasks.rchunks(if has_ranks { tasks.len() } else { 1 }) {
+        let tasks = self.tasks_of(stage).await?;
+        for ranks in attempts_of(&tasks, stage) {
             let nodes = self.announce(ranks, &name_of(stage))?;
             match self.add_task(position, ranks).await {
                 Err(error @ FetchError::Changed(..)) if stage.shared.is_some() => {
@@ -297,25 +292,30 @@ impl<'a> Inheriting<'a> {
         crate::api::messages::list(ranks.iter().rev().map(|ran| self.mesh.name(ran.node)))
     }
 
-    /// Asks for the results of the tasks of one attempt. The task with rank 0 is the last.
-    async fn ask(&self, ranks: &[Ran], phase: JobPhase) -> Result<Ends, FetchError> {
+    /// Asks for the results of the tasks of one attempt. The task with rank 0 is the last. Also
+    /// returns the tasks whose nodes have agreed: only their folders may be read.
+    async fn ask<'r>(
+        &self,
+        ranks: &'r [Ran],
+        phase: JobPhase,
+    ) -> Result<(Ends, &'r [Ran]), FetchError> {
         let ask = |rank: usize| {
             let Ran { task, node, .. } = ranks[ranks.len() - 1 - rank];
             let asked = ToStage::Results(self.plan.clone(), task);
             async move { self.executor.ask_stage(node, &asked).await }.boxed()
         };
         if ranks.len() == 1 {
-            return ask(0).await;
+            return Ok((ask(0).await?, ranks));
         }
 
         let joined = Joined::list(ranks.len(), &ask, phase).await?;
         // With 0.3, only the first node knows which files are results.
         if !joined.has_reports() {
-            return ask(0).await;
+            return Ok((ask(0).await?, &ranks[ranks.len() - 1..]));
         }
         match joined.missing_part() {
             Some(why) => Err(FetchError::Refused(why.to_owned())),
-            None => Ok(joined.into_stream(Selection::everything())),
+            None => Ok((joined.into_stream(Selection::everything()), ranks)),
         }
     }
 
@@ -376,7 +376,7 @@ impl<'a> Inheriting<'a> {
         let (launcher, stages) = (&self.executor.launcher, self.stages());
         let stage = &stages[position];
         let Some(ran) = ranks.last().cloned() else { return Ok(()) };
-        let mut ends = self.ask(ranks, JobPhase::Succeeded).await?;
+        let (mut ends, ranks) = self.ask(ranks, JobPhase::Succeeded).await?;
         let (manifest, left_out) = found(&mut ends.0).await?;
         for (path, why) in left_out.iter().filter(|(_, why)| Omission::parse(why) != Omission::Link)
         {
@@ -395,7 +395,8 @@ impl<'a> Inheriting<'a> {
         self.note_hidden(stage, &results);
         self.note_edited(stage, &results);
         let counts = |path: &[u8]| {
-            edited(&self.given, stage, path).is_none() && !is_in_data(self.wanted, path)
+            edited(&self.given, &self.unedited, stage, path).is_none()
+                && !is_in_data(self.wanted, path)
         };
         let gives_way = |source: usize| {
             let (later, task) = &self.sources[source];
@@ -422,10 +423,11 @@ impl<'a> Inheriting<'a> {
     }
 }
 
-/// The submitted file with this path, if its user has changed it after the end of a stage.
-fn edited<'a>(given: &'a Manifest, stage: &Stage, path: &[u8]) -> Option<&'a Entry> {
-    let own = given.find(path).filter(|it| it.kind != Kind::Folder)?;
-    (u64::try_from(own.modified? / 1_000_000).ok()? > stage.ended?.0).then_some(own)
+/// Groups the tasks of a stage, the latest first. Those of a job on several nodes have worked as in
+/// one folder.
+fn attempts_of<'a>(tasks: &'a [Ran], stage: &Stage) -> std::slice::RChunks<'a, Ran> {
+    let has_ranks = tasks.last().is_some_and(|last| last.task.job == stage.id);
+    tasks.rchunks(if has_ranks { tasks.len() } else { 1 })
 }
 
 fn is_in_data(wanted: &Wanted<'_>, path: &[u8]) -> bool {

@@ -9,6 +9,7 @@ use crate::clock;
 use crate::core::policy::Action;
 use crate::core::policy::files::user_of_files;
 use crate::daemon::files::ToStage;
+use crate::daemon::home::edits;
 use crate::daemon::inbox::Request;
 use crate::model::compat::folder_id::FolderId;
 use crate::model::folder::FromFolder;
@@ -60,6 +61,10 @@ impl Executor {
             }
             ToStage::Preflight(offer) => {
                 ends.1.message(&Box::pin(self.preflight(caller, *offer)).await).await
+            }
+            ToStage::Edits(job, running) => {
+                Box::pin(edits::serve(&self.launcher.job_files, caller.node, job, running, ends))
+                    .await
             }
             ToStage::Renew(stages) => Ok(self.note_needs(caller.node, stages).await?),
             // The nodes that hold a job have its plan, too.

@@ -9,13 +9,12 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{Files, refuse};
-use crate::content::sqlite::database_of;
 use crate::content::{CopyOwner, DUCKDB_LOG, Inherited, with_results};
 use crate::model::files::{
-    Entry, FileHash, JobFiles, Kind, Manifest, ancestors, is_in_or_at, split,
+    Entry, FileHash, JobFiles, Kind, Manifest, ancestors, database_of, is_in_or_at, split,
 };
 use crate::model::grant::Refusal;
-use crate::model::id::JobId;
+use crate::model::id::{Attempt, JobId};
 use crate::model::pipeline::{Plan, SharedPath, overlap};
 use crate::model::signed::Signed;
 use crate::model::stream::Offer;
@@ -52,6 +51,9 @@ pub(crate) enum ToStage {
     Install(Box<Offer>),
     /// Answered by the `Refusal` that this offer would get, if any. Nothing is started.
     Preflight(Box<Offer>),
+    /// From the submitter of a job to its home. A request of `model/edits.rs` follows. The attempt
+    /// has got the edits already. Without one, the job has to be waiting.
+    Edits(JobId, Option<Attempt>),
 }
 
 /// The shared paths of one task.

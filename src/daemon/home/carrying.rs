@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use tokio::time::timeout;
 
+use super::overlays::{Change, GOT_WITHIN, record};
 use super::tasks::Tasks;
 use crate::clock;
 use crate::content::ranks::JobPhase;
 use crate::content::{Fetch, FetchError, Latest, Selection, Store, found};
-use crate::core::jobs::Input;
 use crate::daemon::inbox::{Carrying, Inbox, Request};
 use crate::daemon::streams::Streams;
 use crate::model::backoff::Backoff;
@@ -29,9 +29,6 @@ const GET_AGAIN: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_s
 
 /// Reading all results takes at most one part in so many of the node's time.
 const SHARE: u32 = 20;
-
-/// How long one transfer may take.
-const GOT_WITHIN: Duration = Duration::from_hours(6);
 
 /// How often the home looks for another node that can store new results, before it records them
 /// without. Then they are lost if the home is.
@@ -146,33 +143,22 @@ pub(crate) async fn carry_once(
     let Some(Some(now)) = inbox.ask(|reply| Request::Carrying { task, reply }).await else {
         return Ok(Round::Over);
     };
-    let Some(manifest) = get(streams, &now, occasion).await? else { return Ok(Round::Done) };
-    let is_safe = is_stored_elsewhere(streams, &now, manifest).await;
-    if is_safe || only_here {
-        inbox.job(Input::Carried { task, manifest }).await;
-    }
+    let Some(change) = get(streams, &now, occasion).await? else { return Ok(Round::Done) };
+    let Some(is_safe) = record(files, task.job, &change, only_here).await? else {
+        return Ok(Round::Over);
+    };
     if !is_safe && only_here {
         tracing::warn!(%task, "no other node can store the results of a task");
     }
     Ok(if is_safe { Round::Done } else { Round::OnlyHere })
 }
 
-/// Gives new results to one of the nodes that store the job's record, if there are any.
-async fn is_stored_elsewhere(
-    streams: &Streams,
-    Carrying { holders, stored_with, .. }: &Carrying,
-    manifest: FileHash,
-) -> bool {
-    let given = streams.executor.launcher.job_files.give(*stored_with, manifest, holders);
-    holders.is_empty() || timeout(GOT_WITHIN, given).await.unwrap_or(false)
-}
-
-/// Gets the present results of a task. `None` if there are no new ones.
+/// Gets the present results of a task. `None` if there are none to record.
 async fn get(
     streams: &Streams,
     now: &Carrying,
     occasion: Occasion,
-) -> Result<Option<FileHash>, FetchError> {
+) -> Result<Option<Change>, FetchError> {
     let Carrying { nodes, carried, files, .. } = now;
     let all = &streams.executor.launcher.job_files.store;
     let store = match nodes[..] {
@@ -199,23 +185,20 @@ async fn get(
         return Ok(None);
     };
     let manifest = check(&store, hash, &wanted).await?;
-    let before = match carried.latest {
-        Some(latest) => all.read(latest).await?.unwrap_or_default(),
-        None => Arc::default(),
-    };
+    let before = all.overlay(carried.latest).await?;
     let sent = all.read(*files).await?.unwrap_or_default();
     let given = store.given_of(hash).await?.unwrap_or_else(|| Arc::clone(&sent));
     // With a backup, the next attempt does not wait for the nodes that have lent it files.
-    let is_first = carried.latest.is_none() && matches!(occasion, Occasion::Backup { .. });
+    let is_first = before.results.entries.is_empty() && matches!(occasion, Occasion::Backup { .. });
     let mut lent = given.entries.iter().filter(|entry| sent.find(&entry.path).is_none());
     if is_first && lent.any(|entry| left_out.iter().any(|(path, _)| is_in_or_at(&entry.path, path)))
     {
         return Ok(None);
     }
 
-    let merged = Latest { manifest: &manifest, left_out: &left_out };
-    let merged = all.add_merged(merged.merge(&before, &given), hash).await?;
-    Ok(Some(merged).filter(|merged| carried.latest != Some(*merged)))
+    let results =
+        Latest { manifest: &manifest, left_out: &left_out }.merge(&before.results, &given);
+    Ok(Some(Change::Results { manifest: hash, task: now.first, results, edits: before.edits }))
 }
 
 /// Asks for the results. `None` if they are not needed, or if the end of another task brings them.

@@ -3,6 +3,7 @@
 pub(super) mod access;
 pub(super) mod cancel;
 pub(super) mod changes;
+pub(super) mod edits;
 pub(super) mod elements;
 pub(super) mod folder;
 pub(super) mod logs;
@@ -328,12 +329,14 @@ pub(super) async fn submit(
     api.apply_caps(&mut submit, &owner)?;
     let after = awaited_jobs(&api, &peer, &submit.after).await?;
     let mut options = services::prepare(&api, &mut submit, &owner).await?;
-    options.plan = super::submit::plan::sign(&api, &submit, &owner).await?;
+    let (plan, lenders) = super::submit::plan::sign(&api, &submit, &owner).await?;
+    options.plan = plan;
     if submit.detached {
         let (results, details) = (submit.results.clone(), submit.details.clone());
         results.as_ref().map_or(Ok(()), check_results)?;
         let mut draft = Box::new(draft(submit, after, owner, None)?);
         draft.command.carried = carried(&draft, results.as_ref());
+        draft.need.data.extend(lenders);
         options.results =
             results.as_ref().map(|results| ResultFiles::Named(results.wanted.clone()));
         draft.command.add_options(&options);
@@ -356,6 +359,8 @@ pub(super) async fn submit(
     };
     let attachment = Attachment { output, input: stdin };
     let mut draft = Box::new(draft(submit, after, owner, Some(attachment))?);
+    draft.command.carried = carried(&draft, None);
+    draft.need.data.extend(lenders);
     draft.command.add_options(&options);
     api.check_files(&draft.command, &peer, false).await?;
     let submitted = api.ask(|reply| Request::Submit { draft, reply }).await??;

@@ -163,7 +163,7 @@ pub(super) async fn forward(
     }
     let uri: Uri = format!("/v1/{rest}").parse().map_err(|_| no_such_path())?;
     *request.uri_mut() = uri;
-    let has_files = request.uri().path().ends_with("/folder");
+    let has_files = ["/edits", "/folder"].iter().any(|end| request.uri().path().ends_with(end));
     let is_cancel = ["/cancel", "/end"].iter().any(|end| request.uri().path().ends_with(end));
     let client = request.extensions_mut().remove::<OnUpgrade>();
     let (mut response, place) = send(&api, &peer, node, request, as_admin).await?;

@@ -14,8 +14,8 @@ mod survey;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::fs::{self, File};
+use std::io;
 use std::io::ErrorKind::{NotADirectory, NotFound};
-use std::io::{self, Read as _};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -23,39 +23,24 @@ use std::sync::Arc;
 
 use rustix::fs::{AtFlags, Dir, FileType, Stat, statat, unlinkat};
 use rustix::io::Errno;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use self::edits::Edits;
 pub(crate) use self::edits::Placed;
-use self::survey::Survey;
+use super::change_records::ChangeRecord;
 use super::spare_copies::{Collecting, Spare};
 use super::task_folders::{GIVEN, START, WORK, remove};
-use super::task_state::{open_read, save};
+use super::task_state::{load_if_there, save};
 use crate::best_effort;
 use crate::clock;
 use crate::fs::below::{Top, open_below};
 use crate::fs::stamp::{SECOND, Stamp, is_folder};
-use crate::model::cbor;
-use crate::model::files::{FileHash, Manifest, is_in_or_at, split};
+use crate::model::files::{BYTECODE, FileHash, Manifest, database_of, is_in_or_at, split};
 use crate::model::folder::resolve;
 
 /// Where the copies are, in the private folder of the task.
 pub(crate) const PROJECT: &str = "project";
-
-/// The list of the copies, in the folder of the task.
-const COPIES: &str = "copies";
-
-/// The name of that list while unchanged copies are removed. A copy that is missing then was not
-/// necessarily deleted by the task.
-const COLLECTING: &str = "copies.collecting";
-
-/// The paths that an ended task was given and has deleted, in the folder of the task.
-const REMOVED: &str = "removed";
-
-/// The [`Replaced`] files of an ended task, in its folder.
-pub(super) const REPLACED: &str = "replaced";
 
 /// The contents that a task was given at some paths, or [`NO_FILE`]. The user's file with that
 /// content may be replaced, whenever it was written.
@@ -65,14 +50,8 @@ pub(crate) const NO_FILE: FileHash = FileHash([0; 32]);
 /// What tells git about the project. Changes to it are no results.
 pub(crate) const GIT: &[u8] = b".git";
 
-/// Deepest folder in which results are found.
-pub(crate) const DEPTH_MAX: usize = 100;
-
 /// In lists of earlier versions, copies have fewer nanoseconds in their modification time.
 const NUMBERS: i64 = 1_000_000;
-
-/// Where Python stores compiled modules.
-const BYTECODE: &str = "__pycache__";
 
 /// Copies of a job's files, for a task that will be started.
 #[derive(Debug)]
@@ -174,7 +153,7 @@ impl Project {
 
     /// Moves the copies into the folder of a task.
     pub(crate) fn move_into(&self, folder: &Path) -> io::Result<()> {
-        save(&folder.join(COPIES), &self.copies)?;
+        ChangeRecord::Copies.save(folder, &self.copies)?;
         if let Some(given) = &self.copies.at_start {
             save(&folder.join(GIVEN), &**given)?;
         }
@@ -192,8 +171,10 @@ impl Copies {
     /// The list of the copies in the folder of a task. `None` if it was given none, or if those
     /// that it has not changed were removed.
     pub(crate) fn load(folder: &Path) -> io::Result<Option<Self>> {
-        load_if_there(&folder.join(COPIES))?
-            .map_or_else(|| load_if_there(&folder.join(COLLECTING)), |copies| Ok(Some(copies)))
+        match ChangeRecord::Copies.load(folder)? {
+            None => ChangeRecord::CollectedCopies.load(folder),
+            copies => Ok(copies),
+        }
     }
 
     /// Lets a file count as a result, so that the backups of the job have it.
@@ -215,6 +196,12 @@ impl Copies {
         paths.filter(|path| !is_in_or_at(path, GIT) && !self.is_aside(path))
     }
 
+    /// The folders in which the task was given a `.git`.
+    pub(super) fn repositories(&self) -> impl Iterator<Item = &[u8]> {
+        let paths = self.entries.iter().map(|(path, _)| split(path));
+        paths.filter_map(|(above, name)| (name == GIT).then_some(above))
+    }
+
     /// Whether the task was given something with this path.
     pub(crate) fn has(&self, path: &[u8]) -> bool {
         self.index(path).is_some() || self.is_aside(path)
@@ -225,12 +212,10 @@ impl Copies {
         self.is_aside(path) || self.index(path).is_some_and(|index| self.is_unchanged(index, found))
     }
 
-    fn is_aside(&self, path: &[u8]) -> bool {
-        let is_log = |of: &ByteBuf| {
-            matches!(path.strip_prefix(&of[..]), Some(b"-journal" | b"-shm" | b"-wal"))
-        };
+    /// Whether a path belongs to a shared path or to the virtual environment.
+    pub(super) fn is_aside(&self, path: &[u8]) -> bool {
         self.shared.iter().chain(&self.environment).any(|place| is_in_or_at(path, place))
-            || self.shared.iter().any(is_log)
+            || self.shared.iter().any(|shared| database_of(path) == Some(shared.as_slice()))
     }
 
     /// What the job was given at this path.
@@ -261,7 +246,11 @@ impl Copies {
 
     /// The paths that the job has deleted, of those that are `asked`. A file that has become a
     /// folder counts, and so does the opposite.
-    fn removed(&self, top: &OwnedFd, asked: impl Fn(usize, &[u8]) -> bool) -> Vec<ByteBuf> {
+    pub(super) fn removed(
+        &self,
+        top: &OwnedFd,
+        asked: impl Fn(usize, &[u8]) -> bool,
+    ) -> Vec<ByteBuf> {
         let is_gone = |path: &[u8], given: Given| {
             let (above, name) = split(path);
             let found = open_below(top, above)
@@ -388,60 +377,34 @@ pub(crate) const fn modified(found: &Stat) -> i64 {
     found.st_mtime.saturating_mul(SECOND).saturating_add(found.st_mtime_nsec as i64)
 }
 
-pub(super) fn load_if_there<V: DeserializeOwned>(path: &Path) -> io::Result<Option<V>> {
-    let mut bytes = Vec::new();
-    match open_read(path) {
-        Err(error) if error.kind() == NotFound => return Ok(None),
-        file => _ = file?.read_to_end(&mut bytes)?,
-    }
-    cbor::decode(&bytes).map(Some).map_err(io::Error::other)
-}
-
-/// The paths that the task with this folder was given and has deleted, of those that are `asked`.
-pub(crate) fn removed(
-    folder: &Path,
-    top: &OwnedFd,
-    asked: impl Fn(&[u8]) -> bool,
-) -> io::Result<Vec<ByteBuf>> {
-    let copies = load_if_there::<Copies>(&folder.join(COPIES))?;
-    let found = copies.map(|copies| copies.removed(top, |_, path| asked(path)));
-    // If the list has gone meanwhile, so have the unchanged copies.
-    let mut removed = match found.filter(|_| folder.join(COPIES).exists()) {
-        Some(found) => found,
-        // After a loss of power it may be empty. Then nothing is deleted for the user.
-        None => load_if_there(&folder.join(REMOVED)).ok().flatten().unwrap_or_default(),
-    };
-    removed.retain(|path| asked(path));
-    Ok(removed)
-}
-
 /// Removes the copies that an ended task has not changed, and the folders that are empty then.
 /// Symbolic links that the task has put in the place of folders are not followed.
 pub(crate) fn remove_unchanged(folder: &Path) -> io::Result<()> {
     let _no_edits = Copies::pause_edits(folder);
     let Some(copies) = Copies::load(folder)? else { return Ok(()) };
-    let is_first_try = folder.join(COPIES).exists();
+    let list = ChangeRecord::Copies.path(folder);
+    let collected = ChangeRecord::CollectedCopies.path(folder);
+    let is_first_try = list.exists();
     let work = open_below(&File::open(folder)?.into(), WORK.as_bytes())?;
     // If a folder is missing, the task has moved it or removed it.
     let Ok(top) = open_below(&work, PROJECT.as_bytes()) else {
-        return fs::remove_file(folder.join(if is_first_try { COPIES } else { COLLECTING }));
+        return fs::remove_file(if is_first_try { list } else { collected });
     };
     let (_, seen_at) = Start::load(folder).unwrap_or_default().unwrap_or_default();
     if let Some((above, name)) = copies.environment.as_ref().map(|path| split(path)) {
         open_below(&top, above).iter().for_each(|above| remove_below(above, name));
     }
     let project = Top { folder: top, seen_at };
-    let mut survey = Survey::default();
-    copies.survey(&project, b"", 0, &mut survey);
+    let survey = copies.survey(&project);
     let top = project.folder;
     let mut has_removed = false;
     if is_first_try {
         let removed = copies.removed(&top, |index, _| !survey.present.contains(&index));
         has_removed = !removed.is_empty();
         if has_removed {
-            save(&folder.join(REMOVED), &removed)?;
+            ChangeRecord::Removed.save(folder, &removed)?;
         }
-        fs::rename(folder.join(COPIES), folder.join(COLLECTING))?;
+        fs::rename(list, &collected)?;
     }
     let task = folder.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     // Without them, the next task gets new copies.
@@ -449,17 +412,18 @@ pub(crate) fn remove_unchanged(folder: &Path) -> io::Result<()> {
     let replaced = copies.remove_from(&top, &survey.linked, spare.as_ref());
     if !replaced.is_empty() {
         // Without the list, results get other names where they would replace a newer file.
-        let _ = save(&folder.join(REPLACED), &replaced);
+        let saved = ChangeRecord::Replaced.save(folder, &replaced);
+        best_effort::log("record the changes of", folder, saved);
     }
     spare.map_or(Ok(()), Collecting::finish)?;
-    // `git status` rewrites the index.
-    for (above, _) in copies.entries.iter().map(|it| split(&it.0)).filter(|it| it.1 == GIT) {
+    // `git status` rewrites the index. New commits are in a bundle (`commits.rs`).
+    for above in copies.repositories() {
         open_below(&top, above).iter().for_each(|above| remove_below(above, GIT));
     }
     if !has_removed {
         let _ = unlinkat(&work, PROJECT, AtFlags::REMOVEDIR);
     }
-    fs::remove_file(folder.join(COLLECTING))
+    fs::remove_file(collected)
 }
 
 /// Removes a file or folder with all that is in it. What cannot be removed stays.

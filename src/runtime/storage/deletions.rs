@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::ErrorKind::{NotADirectory, NotFound};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
@@ -15,28 +15,21 @@ use rustix::fs::{AtFlags, fstat, statat};
 use rustix::io::Errno;
 use serde_bytes::ByteBuf;
 
-use super::copies::load_if_there;
-use super::task_state::{open_append, open_read, save};
+use super::change_records::ChangeRecord::{ConfirmedDeletions, UnconfirmedDeletions};
 use super::work_folder::WorkFolder;
 use crate::best_effort;
 use crate::clock;
 use crate::fs::below::open_below;
 use crate::fs::stamp::Stamp;
 use crate::model::cbor;
-use crate::model::files::{MANIFEST_MAX, is_in_or_at, split};
-use crate::model::results::literal;
-
-/// The deleted paths, in the folder of a task or of a shared path. Several tasks may append to it.
-const CONFIRMED: &str = "confirmed-deletions";
-
-/// The paths that failed commands have deleted, as long as they are missing. The next job in a
-/// shared path would otherwise take them for its own deletions.
-const UNCONFIRMED: &str = "unconfirmed-deletions";
+use crate::model::files::split;
+use crate::model::results::may_match;
 
 /// Notices the deletions of each command in a project. All methods block.
 pub(crate) struct Deletions {
     top: OwnedFd,
-    record: PathBuf,
+    /// The folder of the task or of the shared path.
+    task: PathBuf,
     folders: BTreeMap<Vec<u8>, Folder>,
 }
 
@@ -53,21 +46,18 @@ impl Deletions {
     /// `None` if the task or the shared path with this folder has no project.
     pub(crate) fn open(folder: PathBuf) -> Option<Self> {
         let work = WorkFolder::open(folder, None).ok()??;
-        let confirmed = work.confirmed_deletions();
-        let paths = work.copies.as_ref()?.paths().cloned().chain(work.served());
+        let confirmed = work.changes.confirmed_deletions();
+        let paths = work.changes.copies.as_ref()?.paths().cloned().chain(work.changes.served());
         let mut folders = BTreeMap::<_, Folder>::new();
         for path in paths.filter(|path| !confirmed.contains(path)) {
             folders.entry(split(&path).0.to_vec()).or_default().present.push(path);
         }
-        Some(Self { record: work.path.join(CONFIRMED), top: work.top.folder, folders })
+        Some(Self { task: work.path, top: work.top.folder, folders })
     }
 
     /// Stops watching the folders in which these patterns can match nothing.
     pub(crate) fn limit_to(&mut self, patterns: &[String]) {
-        let literals = || patterns.iter().map(|pattern| literal(pattern).as_bytes());
-        self.folders.retain(|folder, _| {
-            literals().any(|start| is_in_or_at(folder, start) || is_in_or_at(start, folder))
-        });
+        self.folders.retain(|folder, _| may_match(patterns, folder));
     }
 
     /// Finds what the command that has just ended has deleted, and records that after a success.
@@ -80,13 +70,13 @@ impl Deletions {
         if has_succeeded && !deleted.is_empty() {
             // Without the record, the user only keeps more files.
             let append = |mut file: File| file.write_all(&cbor::encode(&deleted));
-            let _ = open_append(&self.record).and_then(append);
+            let written = ConfirmedDeletions.open_append(&self.task).and_then(append);
+            best_effort::log("record the deletions of", &self.task, written);
         }
     }
 
     fn leave_out_unconfirmed(&self, deleted: &mut Vec<ByteBuf>, has_succeeded: bool) {
-        let record = self.record.with_file_name(UNCONFIRMED);
-        let before: BTreeSet<ByteBuf> = load_if_there(&record).ok().flatten().unwrap_or_default();
+        let before: BTreeSet<ByteBuf> = UnconfirmedDeletions.load_or_default(&self.task);
         deleted.retain(|path| !before.contains(path));
 
         let mut unconfirmed = before.clone();
@@ -95,7 +85,8 @@ impl Deletions {
             unconfirmed.extend(deleted.iter().cloned());
         }
         if unconfirmed != before {
-            best_effort::log("write", &record, save(&record, &unconfirmed));
+            let saved = UnconfirmedDeletions.save(&self.task, &unconfirmed);
+            best_effort::log("record the deletions of", &self.task, saved);
         }
     }
 }
@@ -118,16 +109,5 @@ impl Folder {
             matches!(statat(&folder, split(path).1, AtFlags::SYMLINK_NOFOLLOW), Err(Errno::NOENT))
         };
         self.present.extract_if(.., is_gone).collect()
-    }
-}
-
-impl WorkFolder {
-    /// The paths that successful commands have deleted here. Some may exist again. Blocks.
-    pub(crate) fn confirmed_deletions(&self) -> BTreeSet<ByteBuf> {
-        let mut bytes = Vec::new();
-        let read = |file: File| file.take(MANIFEST_MAX).read_to_end(&mut bytes);
-        let _ = open_read(&self.path.join(CONFIRMED)).and_then(read);
-        let mut rest = bytes.as_slice();
-        std::iter::from_fn(|| cbor::next::<Vec<ByteBuf>>(&mut rest).ok()).flatten().collect()
     }
 }

@@ -18,7 +18,7 @@ use rustix::io::Errno;
 use super::caches::{
     CACHES, DELIVERED, LIVE, Label, UNFINISHED, is_live, make_root, touch, unused_for,
 };
-use super::copies::{DEPTH_MAX, Project, remove_below};
+use super::copies::{Project, remove_below};
 use super::task_files::TaskFiles;
 use super::task_folders::{WORK, remove};
 use super::task_state::{load, make_dir, save};
@@ -26,7 +26,8 @@ use super::work_folder::WorkFolder;
 use crate::best_effort;
 use crate::clock;
 use crate::fs::below::open_below;
-use crate::model::files::split;
+use crate::fs::walk::DEPTH_MAX;
+use crate::model::files::{SIDE_FILES, split};
 use crate::model::id::JobId;
 use crate::model::pipeline::SharedPath;
 use crate::model::time::Duration;
@@ -44,7 +45,7 @@ const NOTES: &str = "shared-paths";
 const NOTED_FOR: Duration = Duration::from_hours(365 * 24);
 
 /// What is added to the name of a database for the files that move with it.
-const ENDINGS: [&str; 4] = ["", "-journal", "-shm", "-wal"];
+const ENDINGS: [&str; 4] = ["", SIDE_FILES[0], SIDE_FILES[1], SIDE_FILES[2]];
 
 /// One such folder. All methods block.
 #[derive(Debug)]

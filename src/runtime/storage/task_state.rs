@@ -9,11 +9,10 @@
 //! | `stdout`, `stderr`, `stdout.N` | supervisor | the output, capped, from offset N |
 //! | `stdout.sums` and so on | supervisor | checksums of that output |
 //! | `stdout.order` | supervisor | the order between the two outputs |
-//! | `checksums`, `removed` | daemon | what an ended task has written, and deleted |
 //! | `outcome.new` | supervisor, at the start | disk space for `outcome` |
 //! | `outcome` | supervisor, at the end | how the task ended, and how much output there was |
 //! | `stdout.unused` and so on | daemon, ahead of time | nothing; renamed at the start |
-//! | `copies` | daemon, before the start | which files the task was given |
+//! | `copies` and others | both | what the task was given and has changed (`change_records.rs`) |
 //! | `start` | daemon, before the start | where it starts in them |
 //! | `work/` | daemon | the task's private folder |
 //! | `work/project/` | daemon | copies of the job's files, if it has any |
@@ -145,6 +144,16 @@ pub(crate) fn open_append(path: &Path) -> io::Result<File> {
 
 pub(crate) fn open_read(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(NO_FOLLOW).open(path)
+}
+
+/// Decodes a file of any size. `None` if it does not exist.
+pub(super) fn load_if_there<V: DeserializeOwned>(path: &Path) -> io::Result<Option<V>> {
+    let mut bytes = Vec::new();
+    match open_read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        file => _ = file?.read_to_end(&mut bytes)?,
+    }
+    cbor::decode(&bytes).map(Some).map_err(io::Error::other)
 }
 
 /// Refuses symbolic links, and does not block if a pipe has replaced the file.

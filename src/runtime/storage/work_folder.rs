@@ -4,14 +4,18 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use rustix::fs::fstat;
 use serde_bytes::ByteBuf;
 
-use super::copies::{Copies, PROJECT, Start, removed};
+use super::changes::TaskChanges;
+use super::copies::{PROJECT, Start, modified};
 use super::task_files::TaskFiles;
-use super::task_folders::WORK;
+use super::task_folders::{GIVEN, WORK};
+use super::task_state::{OUTCOME, load_if_there};
 use crate::fs::below::{Top, open_below};
+use crate::model::files::Manifest;
 use crate::model::stream::Output;
 use crate::model::task::TaskId;
 
@@ -22,8 +26,7 @@ pub(crate) struct WorkFolder {
     pub(crate) top: Top,
     /// Where the task has started in it.
     pub(crate) start: Vec<u8>,
-    /// Which files it was given, while those that it has not changed are there.
-    pub(crate) copies: Option<Copies>,
+    pub(crate) changes: Arc<TaskChanges>,
     /// The user and the group that the task runs as, if that is another one.
     pub(crate) owner: Option<(u32, u32)>,
     /// Where the daemon keeps its own files about the task.
@@ -41,7 +44,7 @@ impl WorkFolder {
             let about = fstat(&work)?;
             let project = Start::load(&path)?;
             let element = element.filter(|_| project.is_none());
-            let copies = Copies::load(&path)?;
+            let changes = Arc::new(TaskChanges::load(path.clone())?);
             let folder = match (&project, element) {
                 (Some(_), _) => open_below(&work, PROJECT.as_bytes())?,
                 (None, Some(index)) => open_below(&work, index.to_string().as_bytes())?,
@@ -50,7 +53,7 @@ impl WorkFolder {
             let (start, seen_at) = project.unwrap_or_default();
             let is_root = rustix::process::geteuid().is_root();
             let owner = is_root.then_some((about.st_uid, about.st_gid));
-            Ok(Self { top: Top { folder, seen_at }, start, copies, owner, path, element })
+            Ok(Self { top: Top { folder, seen_at }, start, changes, owner, path, element })
         };
         match open() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -58,9 +61,17 @@ impl WorkFolder {
         }
     }
 
-    /// The paths that the job was given and has deleted, of those that are `asked`.
-    pub(crate) fn removed(&self, asked: impl Fn(&[u8]) -> bool) -> io::Result<Vec<ByteBuf>> {
-        removed(&self.path, &self.top.folder, asked)
+    /// The files in [`GIVEN`], and when the task has started.
+    pub(crate) fn at_start(&self) -> Option<(Manifest, i64)> {
+        load_if_there(&self.path.join(GIVEN)).ok()?.zip(self.time_of(GIVEN))
+    }
+
+    pub(crate) fn ended_at(&self) -> Option<i64> {
+        self.time_of(OUTCOME)
+    }
+
+    fn time_of(&self, record: &str) -> Option<i64> {
+        Some(modified(&rustix::fs::lstat(self.path.join(record)).ok()?))
     }
 
     /// The path from where the task has started to the topmost folder.

@@ -3,23 +3,20 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
 
-use rustix::fs::{AtFlags, Dir, FileType, statat};
+use rustix::fs::FileType;
 use serde_bytes::ByteBuf;
 
-use super::copies::{Copies, DEPTH_MAX, GIT};
+use super::changes::Change;
 use super::task_files::TaskFiles;
 use super::task_folders::walk;
 use super::work_folder::WorkFolder;
-use crate::fs::below::open_below;
-use crate::fs::stamp::UNFINISHED;
-use crate::model::files::{is_in_or_at, join};
+use crate::fs::walk::Walk;
+use crate::model::files::{ancestors, is_in_or_at, split};
 use crate::model::shell_command::ShellCommand;
 use crate::model::task::TaskId;
 use crate::model::text::{escape_glob, is_printable, printable_bytes};
-use crate::runtime::environment::team::HOST_FILE;
 
 /// Most paths that are named.
 const NAMED_MAX: usize = 5;
@@ -27,94 +24,61 @@ const NAMED_MAX: usize = 5;
 /// Most files and folders that are looked at.
 const SEEN_MAX: usize = 1_000_000;
 
-/// The caches that tools write into a project.
-const TOOL_CACHES: [&[u8]; 5] =
-    [b"__pycache__", b".ipynb_checkpoints", b".mypy_cache", b".pytest_cache", b".ruff_cache"];
-
-/// How the files with the outcomes of Python calls begin. The Python package fetches them itself.
-const CALL_OUTCOME: &[u8] = b".call-result-";
-
-struct Search<'a> {
-    task: &'a WorkFolder,
-    is_result: &'a dyn Fn(&[u8]) -> bool,
-    seen: usize,
-    /// The first paths, each with the number of folders that it goes up.
-    found: BTreeSet<(Reverse<usize>, ByteBuf)>,
-}
-
 impl WorkFolder {
     /// The files that the task has written, or the topmost folders with them, relative to where it
     /// has started. Those of folders end with `/`. One more than are named, if there are so many.
     /// Those that go furthest up come first, so the first one shows which folder contains all.
     /// `is_result` gets paths from the topmost folder, and says which to leave out.
     pub(crate) fn written(&self, is_result: &dyn Fn(&[u8]) -> bool) -> Vec<ByteBuf> {
-        let mut search = Search { task: self, is_result, seen: 0, found: BTreeSet::new() };
-        search.look(&self.top.folder, b"", 0);
-        search.found.into_iter().map(|(_, path)| path).collect()
-    }
-}
+        // A folder that cannot be searched to its end counts as written, because its node would
+        // otherwise give up files that nobody has seen.
+        let everything = || vec![self.seen_from_start(b".", "/").1];
+        let Ok(mut walk) = Walk::new(&self.top.folder, b"") else { return everything() };
 
-impl Search<'_> {
-    /// Whether the task has written a file in this folder. Names what has one, if the task has
-    /// started in the folder or below it. A folder that cannot be searched to its end counts as
-    /// written, because its node would otherwise give up files that nobody has seen.
-    fn look(&mut self, folder: &OwnedFd, path: &[u8], depth: usize) -> bool {
-        let Ok(entries) = Dir::read_from(folder) else { return self.add(path, b"./") };
-        for entry in entries.flatten() {
-            let name = entry.file_name().to_bytes();
-            self.seen += 1;
-            if self.seen > SEEN_MAX {
-                return self.add(path, b"./");
+        let mut named = BTreeSet::new();
+        for seen in 0.. {
+            let Some(visited) = walk.next() else { break };
+            if seen >= SEEN_MAX {
+                return everything();
             }
-            let inside = join(path, name);
-            let is_host_file = self.task.copies.is_none() && inside == HOST_FILE.as_bytes();
-            if matches!(name, b"." | b"..")
-                || is_host_file
-                || is_by_product(name)
-                || (self.is_result)(&inside)
-            {
+            let Ok(visited) = visited else { continue };
+            if self.changes.is_minor(&visited.path) || is_result(&visited.path) {
                 continue;
             }
-            let Ok(about) = statat(folder, name, AtFlags::SYMLINK_NOFOLLOW) else { continue };
-            let is_unchanged = |copies: &Copies| copies.has_unchanged(&inside, &about);
-            let (is_written, end) = match FileType::from_raw_mode(about.st_mode) {
-                FileType::Directory => {
-                    let open = open_below(folder, name).ok().filter(|_| depth < DEPTH_MAX);
-                    (open.is_none_or(|open| self.look(&open, &inside, depth + 1)), "/")
-                }
-                FileType::RegularFile => (!self.task.copies.as_ref().is_some_and(is_unchanged), ""),
-                _ => continue,
+            let Ok(about) = visited.stat() else { continue };
+
+            let file_type = FileType::from_raw_mode(about.st_mode);
+            let is_written = match (self.changes.of(&visited.path, &about), file_type) {
+                (Change::Shared | Change::ByProduct, _) => false,
+                (_, FileType::Directory) => walk.enter(&visited).is_err(),
+                (change, _) => change == Change::Written && file_type == FileType::RegularFile,
             };
-            if is_written && self.add(path, &[name, end.as_bytes()].concat()) {
-                return true;
+            if !is_written {
+                continue;
             }
+
+            let topmost = self.topmost_named(&visited.path);
+            let is_folder = topmost != visited.path || file_type == FileType::Directory;
+            named.insert(self.seen_from_start(topmost, if is_folder { "/" } else { "" }));
+            if named.len() > NAMED_MAX + 1 {
+                named.pop_last();
+            }
+            walk.leave(topmost);
         }
-        false
+        named.into_iter().map(|(_, path)| path).collect()
     }
 
-    /// Names an entry of a folder. Returns true if a folder above is to be named instead.
-    fn add(&mut self, folder: &[u8], name: &[u8]) -> bool {
-        let start = self.task.start.as_slice();
-        if !is_in_or_at(start, folder) {
-            return true;
-        }
-        let below = start[folder.len()..].split(|byte| *byte == b'/');
-        let up = below.filter(|name| !name.is_empty()).count();
-        self.found.insert((Reverse(up), ["../".repeat(up).as_bytes(), name].concat().into()));
-        if self.found.len() > NAMED_MAX + 1 {
-            self.found.pop_last();
-        }
-        false
+    /// The topmost folder above a path that does not contain the start, or else the path itself.
+    fn topmost_named<'a>(&self, path: &'a [u8]) -> &'a [u8] {
+        ancestors(path).find(|above| is_in_or_at(&self.start, split(above).0)).unwrap_or(path)
     }
-}
 
-/// Whether git, a tool or gpuvine has written the file or folder with this name for its own use.
-fn is_by_product(name: &[u8]) -> bool {
-    name == GIT
-        || TOOL_CACHES.contains(&name)
-        || name.ends_with(b".egg-info")
-        || name.starts_with(UNFINISHED)
-        || name.starts_with(CALL_OUTCOME)
+    /// A path in the start or in a folder above it, with the number of folders that it goes up.
+    fn seen_from_start(&self, path: &[u8], end: &str) -> (Reverse<usize>, ByteBuf) {
+        let (folder, name) = split(path);
+        let up = ancestors(&self.start).count() - ancestors(folder).count();
+        (Reverse(up), ["../".repeat(up).as_bytes(), name, end.as_bytes()].concat().into())
+    }
 }
 
 /// What a job has written beside its results.

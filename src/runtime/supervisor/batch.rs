@@ -14,8 +14,10 @@ use crate::model::array::{BATCH_TIME, Batch, ElementEnd, LONG_BATCH_MIN};
 use crate::model::compat::task::ResultFiles;
 use crate::model::stream::{LastElement, Offsets};
 use crate::model::task::Outcome;
+use crate::model::text::printable_bytes;
 use crate::model::time::{Duration, Instant};
 use crate::runtime::storage::deletions::Deletions;
+use crate::runtime::storage::overwrites::{Overwrites, Verdict};
 use crate::runtime::storage::task_folders::WORK;
 use crate::runtime::storage::task_state::SPARE;
 
@@ -52,11 +54,15 @@ impl Supervisor<'_> {
         let until = clock::now() + BATCH_TIME * if is_long { 4 } else { 1 };
         self.elements.until = Some(until).filter(|_| batch.count > 1);
         let mut deletions = self.shared_deletions();
+        let mut overwrites = None;
         if let Some(results) = self.start.command.options().results
             && let Some(mut own) = Deletions::open(".".into())
         {
             if let ResultFiles::Named(wanted) = results {
                 own.limit_to(&wanted.patterns);
+                if batch.count > 1 {
+                    overwrites = Overwrites::open(".".into(), wanted.patterns);
+                }
             }
             deletions.push(own);
         }
@@ -78,14 +84,31 @@ impl Supervisor<'_> {
             deletions.iter_mut().for_each(|it| it.note_end(outcome.exit_code() == 0));
             self.elements.empty = Some(folder_of(index)).filter(|folder| is_like_new(folder));
             self.outputs.iter_mut().for_each(Drain::read_rest);
+            let may_continue = overwrites.as_mut().is_none_or(|all| self.may_continue(all, index));
             let Offsets { stdout, stderr } = self.totals();
             self.elements.ended.push(ElementEnd { status: (&outcome).into(), stdout, stderr });
+            if !may_continue {
+                break;
+            }
         }
         if let Some(folder) = &self.elements.empty {
             // If this fails, it looks like a folder that the element has used.
             let _ = fs::rename(folder, SPARE);
         }
         Ok(Outcome::Batch { ended: std::mem::take(&mut self.elements.ended) })
+    }
+
+    /// Whether the next element may work in the folder in which this one has left its results.
+    fn may_continue(&mut self, overwrites: &mut Overwrites, index: u32) -> bool {
+        let verdict = overwrites.check(index);
+        if let Verdict::Overwritten(path, writer) = &verdict {
+            self.outputs[1].append(&format!(
+                "gpuvine: this element has changed {} of element {writer}; put the index into the \
+                 names of results\n",
+                printable_bytes(path)
+            ));
+        }
+        verdict == Verdict::Continue
     }
 
     /// Starts the next element. Returns false if the task has to end instead: the home then gives

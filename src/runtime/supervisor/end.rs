@@ -24,7 +24,9 @@ impl Supervisor<'_> {
         }
         for live in &self.start.live {
             let kept = live.follow_link(self.start.tasks());
-            if let Err(error) = kept.and_then(|()| flush::results(&live.folder("..".as_ref()))) {
+            let shared = live.folder("..".as_ref());
+            if let Err(error) = kept.and_then(|()| flush::results(&shared, open(&shared).as_ref()))
+            {
                 outcome = failed_instead(outcome, &format!("cannot keep {}: {error}", live.path));
             }
         }
@@ -37,9 +39,14 @@ impl Supervisor<'_> {
         for output in &mut self.outputs {
             output.read_rest();
         }
-        let has_results = flush::results(".".as_ref());
+        let work = open(".".as_ref());
+        let task = self.start.folder().file_name().unwrap_or_default().to_string_lossy();
+        if let Some(Err(error)) = work.as_ref().map(|work| work.bundle_new_commits(&task)) {
+            outcome = failed_instead(outcome, &format!("cannot keep its git commits: {error}"));
+        }
+        let has_results = flush::results(".".as_ref(), work.as_ref());
         if matches!(has_results, Ok(true)) {
-            self.tell_written();
+            self.tell_written(work.as_ref());
             if self.is_shut_down && self.running.has_ended_in_order() {
                 // Without this file, the user gets the newest results only with `gpuvine cp`.
                 let _ = std::fs::File::create_new(SAVED);
@@ -86,18 +93,23 @@ impl Supervisor<'_> {
     }
 
     /// Names the files that the task has written, if its user wants that.
-    fn tell_written(&mut self) {
+    fn tell_written(&mut self, work: Option<&WorkFolder>) {
         let is_wanted = self.start.command.options().tells_written;
         let job = self.start.variable("GPUVINE_JOB_ID").filter(|_| is_wanted);
         let Some(job) = job.map(|job| job.to_string_lossy()) else { return };
-        let Ok(Some(folder)) = WorkFolder::open(".".into(), None) else { return };
-        let paths = folder.written(&|_| false);
+        let Some(work) = work else { return };
+        let paths = work.written(&|_| false);
         let written = WrittenFiles { job: &job, paths, ..WrittenFiles::default() };
         if let Some(told) = written.message() {
             let line = if self.start.command.terminal { "\r\n" } else { "\n" };
             self.outputs[1].append(&format!("gpuvine: {told}{line}"));
         }
     }
+}
+
+/// The files of the task or of the shared path with this folder.
+fn open(folder: &Path) -> Option<WorkFolder> {
+    WorkFolder::open(folder.to_owned(), None).ok()?
 }
 
 /// The outcome of a task whose files are not safe. A command that has failed keeps its own.

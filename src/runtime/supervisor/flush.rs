@@ -1,48 +1,37 @@
 //! Writes the results of an ended task to the disk, so that they survive a loss of power.
 
-use std::ffi::CStr;
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, fsync, openat, statat};
+use rustix::fs::{FileType, fsync};
 
-use crate::fs::below::open_below;
-use crate::model::files::join;
-use crate::runtime::environment::team::HOST_FILE;
-use crate::runtime::storage::copies::{Copies, DEPTH_MAX, PROJECT};
+use crate::fs::below::{open_below, open_file_below};
+use crate::fs::walk::Walk;
+use crate::model::files::{ancestors, split};
 use crate::runtime::storage::task_folders::WORK;
 use crate::runtime::storage::task_state::{OUTCOME, open_read};
+use crate::runtime::{Change, WorkFolder};
 
 /// Most files and folders that are flushed one by one. For more, one flush of the whole file system
 /// is faster, although it also waits for the files of other tasks.
 const ONE_BY_ONE_MAX: usize = 64;
 
-/// Python writes it in most jobs, and it is no result.
-const BYTECODE: &CStr = c"__pycache__";
-
-/// What a task has created or changed.
-struct Written {
-    /// The files that it was given.
-    copies: Option<Copies>,
-    /// The files and the folders above them.
-    open: Vec<OwnedFd>,
-}
-
 /// Flushes what the task of this folder has written in its copy of the project, or else in
-/// its private folder. Returns whether there was anything.
-pub(super) fn results(folder: &Path) -> io::Result<bool> {
+/// its private folder. `work` is `None` if that cannot be opened. Returns whether there was
+/// anything.
+pub(super) fn results(folder: &Path, work: Option<&WorkFolder>) -> io::Result<bool> {
     let task: OwnedFd = File::open(folder)?.into();
-    let mut written = Written { copies: None, open: Vec::new() };
-    if written.find(folder, &task).is_err() {
+    let Some(Ok(written)) = work.map(open_written) else {
         // Also if the task has closed a folder to its own user, or has moved its project.
         return file_system(&task).map(|()| true);
-    }
-    if written.open.is_empty() {
+    };
+    if written.is_empty() {
         return Ok(false);
     }
-    written.open.iter().try_for_each(fsync)?;
+    written.iter().try_for_each(fsync)?;
     records(fs::read_dir(folder)?)?;
     fsync(task)?;
     File::open(folder.join(".."))?.sync_all().map(|()| true)
@@ -67,52 +56,38 @@ pub(super) fn ending() -> io::Result<()> {
     File::open(".")?.sync_all()
 }
 
-impl Written {
-    fn find(&mut self, folder: &Path, task: &OwnedFd) -> io::Result<()> {
-        self.copies = Copies::load(folder)?;
-        let mut top = open_below(task, WORK.as_bytes())?;
-        if self.copies.is_some() {
-            top = open_below(&top, PROJECT.as_bytes())?;
+/// Opens the files that a task has written, and then the folders above all that is new.
+fn open_written(work: &WorkFolder) -> io::Result<Vec<OwnedFd>> {
+    let mut open = Vec::new();
+    let mut folders = BTreeSet::new();
+    let mut walk = Walk::new(&work.top.folder, b"")?;
+    while let Some(visited) = walk.next().transpose()? {
+        let found = visited.stat()?;
+        let change = work.changes.of(&visited.path, &found);
+        match (change, FileType::from_raw_mode(found.st_mode)) {
+            (Change::Unchanged | Change::Written, FileType::Directory) => {
+                walk.enter(&visited)?;
+            }
+            (Change::Written, FileType::RegularFile) => {
+                open.push(open_file_below(&visited.parent, visited.name(), None)?.0.into());
+            }
+            (Change::Written, FileType::Symlink) => {}
+            _ => continue,
         }
-        self.find_in(top, b"", 0)
+
+        if change == Change::Written {
+            let above = ancestors(split(&visited.path).0).chain([&b""[..]]);
+            folders.extend(above.map(<[u8]>::to_vec));
+        }
+        if open.len() + folders.len() > ONE_BY_ONE_MAX {
+            return Err(io::ErrorKind::QuotaExceeded.into());
+        }
     }
 
-    /// Adds what is new in a folder, and then the folder. Follows no link.
-    fn find_in(&mut self, folder: OwnedFd, path: &[u8], depth: usize) -> io::Result<()> {
-        let before = self.open.len();
-        let mut has_new_name = false;
-        for entry in Dir::read_from(&folder)? {
-            let entry = entry?;
-            let name = entry.file_name();
-            if [c".", c"..", BYTECODE].contains(&name) {
-                continue;
-            }
-            if self.open.len() > ONE_BY_ONE_MAX || depth > DEPTH_MAX {
-                return Err(io::ErrorKind::QuotaExceeded.into());
-            }
-            let path = join(path, name.to_bytes());
-            if self.copies.is_none() && path == HOST_FILE.as_bytes() {
-                continue;
-            }
-            let found = statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
-            let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-            let open = || openat(&folder, name, flags, Mode::empty());
-            match FileType::from_raw_mode(found.st_mode) {
-                FileType::Directory => {
-                    has_new_name |= self.copies.as_ref().is_some_and(|it| !it.has(&path));
-                    self.find_in(open()?, &path, depth + 1)?;
-                }
-                _ if self.copies.as_ref().is_some_and(|it| it.has_unchanged(&path, &found)) => {}
-                FileType::RegularFile => self.open.push(open()?),
-                FileType::Symlink => has_new_name = true,
-                _ => {}
-            }
-        }
-        if has_new_name || self.open.len() > before {
-            self.open.push(folder);
-        }
-        Ok(())
+    for folder in folders.iter().rev() {
+        open.push(open_below(&work.top.folder, folder)?);
     }
+    Ok(open)
 }
 
 #[cfg(target_os = "linux")]

@@ -1,6 +1,8 @@
 //! A job starts with its latest checkpoint, wherever that is.
 
 use super::{Desk, has};
+use crate::support::skipped;
+use crate::support::small_disk::SmallDisk;
 
 /// Saves the next step with `$1` bytes, and deletes the step before. With `$2`, it waits for that
 /// file first.
@@ -138,5 +140,74 @@ async fn a_cut_save_replaces_neither_a_lent_checkpoint_nor_the_users_copy() {
 
     let sizes = desk.run("gpuvine logs a 2>/dev/null; wc -c <runs/last.pt").await;
     assert_eq!(sizes, format!("{LARGE}\n").repeat(2));
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_cut_save_does_not_replace_a_checkpoint_that_has_not_arrived() {
+    let desk = interrupted(LARGE).await;
+    desk.ends(1, &format!("{RUN} sh -c ': >runs/step-2/model; false'")).await;
+
+    let next = desk.run(&format!("{RUN} sh train.sh 10")).await;
+    assert_eq!(next, "latest step-2\nstarted\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn waiting_and_fresh_jobs_do_not_hide_a_checkpoint() {
+    let desk = interrupted(LARGE).await;
+    desk.run(
+        "for _ in $(seq 17); do gpuvine submit -H --out runs true; done
+        gpuvine run --fresh --out runs/debug true
+        gpuvine cancel $(gpuvine submit -H --fresh --out runs true)",
+    )
+    .await;
+
+    assert_eq!(desk.run(&format!("{RUN} cat runs/latest")).await, "2\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_job_after_one_whose_node_is_off_does_not_read_old_files() {
+    let mut desk = interrupted(10).await;
+    desk.mesh.nodes[0].leave().await.unwrap();
+    desk.run("gpuvine submit -J next --after first --node beta cat runs/latest").await;
+    desk.run("until gpuvine why next | grep -q 'alpha is not up'; do sleep 0.1; done").await;
+
+    desk.mesh.nodes[0].start(None).await.unwrap();
+    has(&desk.run("gpuvine wait -q next; gpuvine logs next").await, "2\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_job_goes_to_the_free_node_that_has_its_checkpoint() {
+    let desk = Desk::new(&TRAIN).await;
+    for node in ["alpha", "beta"] {
+        desk.run(&format!("{RUN} --node {node} sh train.sh {LARGE}")).await;
+        has(&desk.run("gpuvine run --out runs true").await, &format!("runs on {node}"));
+    }
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_full_laptop_keeps_its_checkpoint_and_the_next_job_gets_the_new_one() {
+    let desk = Desk::new(&TRAIN).await;
+    let disk = match SmallDisk::mount(&desk.folder.join("runs"), 4) {
+        Ok(disk) => disk,
+        Err(error) => return skipped(&format!("a test of a full laptop: {error}")),
+    };
+    desk.run("sh train.sh 10").await;
+
+    let told = desk.ends(1, &format!("{RUN} --node alpha sh train.sh {LARGE}")).await;
+    has(&told, "the results are still on alpha: ");
+    desk.run("sha256sum -c runs/step-1/sum; gpuvine clean").await;
+    desk.run(&format!("{RUN} --node beta sha256sum -c runs/step-2/sum")).await;
+
+    drop(disk);
     desk.mesh.stop().await.unwrap();
 }

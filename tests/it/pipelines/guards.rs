@@ -77,8 +77,9 @@ async fn the_index_of_git_has_its_checksum_after_an_edit() {
     let desk = Desk::new(&[("job.sh", job)]).await;
     desk.run(
         "git init -q; git add .; git -c user.name=a -c user.email=a@b commit -qm a
-        gpuvine submit -J a sh job.sh; echo second >code
-        until gpuvine sync a; do sleep 0.1; done; gpuvine wait a",
+        gpuvine submit -J running sh job.sh; gpuvine submit -H -J held sh job.sh
+        until gpuvine exec running -- true; do sleep 0.1; done; echo second >code
+        gpuvine sync running; gpuvine sync held; gpuvine release held; gpuvine wait running held",
     )
     .await;
     desk.mesh.stop().await.unwrap();
@@ -92,5 +93,62 @@ async fn an_array_may_have_more_results_than_its_home_remembers_tasks() {
         "gpuvine submit -J a --array 1-2500 --out runs sh -c ': >runs/$SLURM_ARRAY_TASK_ID'";
     desk.run(&format!("{submit}; gpuvine wait a")).await;
     assert_eq!(desk.run("ls runs | wc -l").await, "2501\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn the_commits_of_a_job_reach_its_user() {
+    if !on_all_nodes("git") {
+        return skipped("a test of git in a job: it needs git");
+    }
+    let commit = "git add . && git -c user.name=a -c user.email=a@b commit -qm";
+    let job = format!(
+        "git switch -qc $1; seq 5000 >table; {commit} one; test $1 = loose || git repack -qd
+        echo $1 >>table; {commit} two; git switch -q -"
+    );
+    let desk = Desk::new(&[("job.sh", &job), (".gitignore", "*.bundle")]).await;
+    desk.run(&format!("git init -q; {commit} first")).await;
+
+    desk.run("gpuvine run --out . sh -e job.sh loose").await;
+    has(&desk.run("gpuvine run -J a sh -e job.sh packed").await, "the job has written commits-");
+    desk.run("gpuvine clean; gpuvine pull a").await;
+
+    let fetched = desk
+        .run(
+            "for bundle in *.bundle; do git fetch -q $bundle 'refs/heads/*:refs/job/*'; done
+            git fsck --no-dangling; git show job/loose:table job/packed:table | grep '[a-z]'",
+        )
+        .await;
+    assert_eq!(fetched, "loose\npacked\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn each_version_of_a_file_that_all_elements_write_arrives() {
+    let desk =
+        Desk::new(&[("job.sh", "mkdir -p runs; echo $SLURM_ARRAY_TASK_ID >runs/top50-of-100")])
+            .await;
+    let told =
+        desk.run("gpuvine submit -J a --array 1-200 --out runs sh job.sh; gpuvine wait a").await;
+    has(&told, "runs/top50-of-100 was already there; the version of ");
+    assert_eq!(desk.run("cat runs/* | sort -u | wc -l").await, "200\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_touched_file_is_neither_an_edit_nor_a_result() {
+    let desk = Desk::new(&[(".gitignore", "keys"), ("keys", "secret")]).await;
+    desk.run(
+        "gpuvine run -J a sh -c 'echo second >code'
+        gpuvine run -J b --after a sh -c 'echo third >code'
+        gpuvine run -J c --out . true; chmod -R g+w .; touch code",
+    )
+    .await;
+
+    assert_eq!(desk.run("gpuvine run -q --after b cat code").await, "third\n");
+    desk.run("gpuvine run --after c test ! -e keys").await;
     desk.mesh.stop().await.unwrap();
 }

@@ -68,3 +68,22 @@ async fn large_shards_go_from_node_to_node() {
     assert_eq!(desk.run("find ../laptop/files -size +1M").await, "");
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn no_shard_is_replaced_while_the_node_of_another_is_off() {
+    let mut desk = Desk::new(&[("ck/shard-0", "old\n"), ("ck/shard-1", "old\n")]).await;
+    // The job cannot deliver into a project that has moved.
+    desk.run(
+        "gpuvine submit -H -J a -N2 --out ck sh -c 'echo new >ck/shard-$NODE_RANK'
+        mv ../project ../away; gpuvine release a; gpuvine wait a || true",
+    )
+    .await;
+    desk.mesh.nodes[0].leave().await.unwrap();
+    std::fs::rename(desk.folder.with_file_name("away"), &desk.folder).unwrap();
+
+    has(&desk.run("! gpuvine pull a").await, "not all nodes of job");
+    has(&desk.run("! gpuvine run --out ck true").await, "one of alpha, beta is not up");
+    assert_eq!(desk.run("cat ck/*").await, "old\nold\n");
+    desk.mesh.stop().await.unwrap();
+}

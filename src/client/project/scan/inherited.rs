@@ -8,6 +8,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use super::{Earlier, Found, RESULTS_MAX, Scan, What, list};
+use crate::client::index_of;
 use crate::client::progress::size;
 use crate::model::files::ancestors;
 use crate::model::folder::PATTERNS_MAX;
@@ -19,7 +20,10 @@ use crate::model::time::WallTime;
 pub(in crate::client) struct Inherited {
     /// Their `--out` paths. One selection takes only so many.
     groups: Vec<Earlier>,
-    /// A file that was changed before this time is no result of theirs.
+    /// Whether the index of the project has their results. That of a job of 0.3 does not.
+    pub(in crate::client) is_indexed: bool,
+    /// Without the index, a file that was changed before this time is no result of theirs. The
+    /// index has no folders.
     since: WallTime,
     /// The paths, for the user.
     named: String,
@@ -39,7 +43,7 @@ impl Inherited {
         let named: Vec<_> =
             patterns.iter().map(|it| if it.is_empty() { "." } else { it }).collect();
         let named = shorten(printable(&named.join(", ")), 200);
-        (!groups.is_empty()).then_some(Self { groups, since, named })
+        (!groups.is_empty()).then_some(Self { groups, is_indexed: false, since, named })
     }
 
     /// Adds the results to a scan, of which `own` has chosen the job's own `--out` paths. Returns a
@@ -69,11 +73,13 @@ impl Inherited {
         if all.results.are_too_many {
             return Err(format!("they are more than {RESULTS_MAX}; send them with --data"));
         }
+        let delivered = if self.is_indexed { index_of(root).delivered() } else { None };
         // Old files stay out where the user has asked for that, or `--out .` has not named them.
         let is_wanted = |found: &Found| {
             let is_excluded = ancestors(&found.path).any(|path| all.excluded.contains(path));
             let is_own = own.is_some_and(|own| own.is_result(&found.path));
-            group.is_result(&found.path) && !is_excluded && !is_own || self.is_new(found)
+            group.is_result(&found.path) && !is_excluded && !is_own
+                || self.is_result(found, delivered.as_ref())
         };
         let (mut taken, mut incomplete) = (BTreeSet::new(), BTreeSet::new());
         let (mut files, mut bytes) = (Vec::new(), 0);
@@ -121,7 +127,13 @@ impl Inherited {
         Ok(())
     }
 
-    fn is_new(&self, found: &Found) -> bool {
+    fn is_result(&self, found: &Found, delivered: Option<&BTreeSet<Vec<u8>>>) -> bool {
+        if let Some(delivered) = delivered
+            && found.what != What::Folder
+        {
+            return delivered.contains(&found.path);
+        }
+
         let secs = match &found.what {
             What::File { stamp, .. } => Some(stamp.changed_at().0),
             What::Folder | What::Link(_) => found.modified.map(|nanos| nanos / 1_000_000_000),

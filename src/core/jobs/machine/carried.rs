@@ -1,4 +1,4 @@
-//! The results that the next attempt of a job gets from the present one.
+//! The results and the edits that the next attempt of a job starts with.
 
 use super::{Effect, Jobs};
 use crate::core::jobs::JobState;
@@ -15,7 +15,8 @@ impl Jobs {
         out: &mut Outbox<Effect>,
     ) {
         let Some(entry) = self.entry(task) else { return };
-        let (Some(spec), JobState::Running { .. }) = (&entry.record.spec.task, &entry.record.state)
+        let (Some(spec), JobState::Running { .. } | JobState::Waiting { .. }) =
+            (&entry.record.spec.task, &entry.record.state)
         else {
             return;
         };

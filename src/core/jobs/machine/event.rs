@@ -47,7 +47,7 @@ pub enum Input {
         /// Skips the grace period.
         now: bool,
     },
-    /// The files that the next attempt of a job gets from this task were stored.
+    /// The results of this task, or edits for it, were stored for the next start of its job.
     Carried {
         /// The task.
         task: TaskId,

@@ -1,6 +1,7 @@
 //! Lists the files in the folder of a task that a user, a home or a later job has asked for.
 
 use std::io;
+use std::sync::Arc;
 
 use bytesize::ByteSize;
 
@@ -15,7 +16,7 @@ use crate::model::folder::{FromFolder, resolve};
 use crate::model::results::Wanted;
 use crate::model::task::Outcome;
 use crate::model::text::printable_bytes;
-use crate::runtime::{Copies, WorkFolder};
+use crate::runtime::{Copies, TaskChanges, WorkFolder};
 
 /// Why a file is not sent that differs from its checksum.
 const DAMAGED: &str = "it is damaged on the disk of its node";
@@ -55,24 +56,28 @@ pub(super) fn prepare(
         false => writers(ended.as_ref(), &folder, wanted),
     };
     // An edit that is not in the list would be taken for a result.
-    let no_edits = folder.copies.as_ref().and_then(|_| Copies::pause_edits(&folder.path));
+    let no_edits = folder.changes.copies.as_ref().and_then(|_| Copies::pause_edits(&folder.path));
     if no_edits.is_some() {
-        folder.copies = Copies::load(&folder.path).map_err(|error| error.to_string())?;
+        let changes = TaskChanges::load(folder.path.clone());
+        folder.changes = Arc::new(changes.map_err(|error| error.to_string())?);
     }
     // A lost task may have been between deleting a file and writing it again.
     let tells_removed =
         wanted.changed && path.is_empty() && !matches!(writers, Writers::Lost { .. });
-    let removed = tells_removed.then(|| folder.removed(|path| selection.takes(path)));
-    let mut removed = removed.transpose().map_err(|error| error.to_string())?.unwrap_or_default();
-    if tells_removed && (reader != Reader::OfTask || ended == Some(Outcome::Exited { code: 0 })) {
-        removed.extend(folder.withdrawn().filter(|path| selection.takes(path)));
+    let mut removed = Vec::new();
+    if tells_removed {
+        removed = folder.changes.deleted(&folder.top.folder, |path| selection.takes(path));
+        if reader != Reader::OfTask || ended == Some(Outcome::Exited { code: 0 }) {
+            let withdrawn = folder.changes.withdrawn(&folder.top.folder);
+            removed.extend(withdrawn.filter(|path| selection.takes(path)));
+        }
     }
     let checksums = ended.as_ref().map(|_| Checksums::of(&folder));
     let mut source = Source {
         top,
         owner: folder.owner.map(|(user, _)| user),
         follows: true,
-        unchanged: folder.copies.take_if(|_| wanted.changed).map(|copies| (copies, path.clone())),
+        changes: wanted.changed.then(|| (Arc::clone(&folder.changes), path.clone())),
         writers,
     };
     let explain = |error: CollectError| error.to_string();
@@ -101,25 +106,25 @@ pub(super) fn prepare(
         return Ok((FromFolder::Found { manifest: None, left_out }, None));
     }
     if is_backup || wanted.changed && path.is_empty() {
-        if let Some((copies, _)) = source.unchanged.take() {
-            folder.copies = Some(copies);
-        }
         found.appendix = Some(Appendix {
-            replaced: folder.replaced(&manifest),
-            confirmed_deletions: folder.confirmed_deletions(),
+            replaced: folder.changes.replaced(&manifest),
+            confirmed_deletions: folder.changes.confirmed_deletions(),
             rank: rank_report(&folder, ended.as_ref(), selection),
+            edits: None,
         });
         if ended.is_none() {
             note_early_results(&folder, &manifest, reader);
         }
     }
+    // A transfer may take hours, and does not need the list of all copies.
+    source.changes = None;
     let (hash, serve) = source.serve(found, manifest, disk);
     Ok((FromFolder::Found { manifest: Some(hash), left_out }, Some(serve)))
 }
 
 /// Remembers results that are sent before the end of their task. Blocks.
 fn note_early_results(folder: &WorkFolder, results: &Manifest, reader: Reader) {
-    folder.note_served(results);
+    folder.changes.note_served(results);
     if reader == Reader::OfTask {
         note_returned(&folder.path, results);
     }

@@ -116,6 +116,8 @@ fn streams() -> Vec<Route> {
             .with::<u16>(&["port"]),
         post("/v1/services/{owner}/{name}", "Connect to a service"),
         get("/v1/jobs/{job}/elements", "Learn which elements of an array have output"),
+        post("/v1/jobs/{job}/edits", "Store edits for the next start of a job")
+            .with::<u64>(&["running"]),
         post("/v1/jobs/{job}/folder", "Connect to the folder of a job"),
         post("/v1/files/{manifest}", "Offer the files of a new job")
             .with::<u64>(&["lend"])

@@ -20,7 +20,7 @@ use crate::model::folder::PATTERNS_MAX;
 use crate::model::gang::{Gang, NODES_MAX};
 use crate::model::notify::{Notify, NotifyEvent};
 use crate::model::request::{Need, PRIORITY_MAX};
-use crate::model::results::Carried;
+use crate::model::results::{Carried, Wanted};
 use crate::model::task::{Image, TaskSpec, TimeLimit};
 use crate::model::terms::GRACE_SECS_MAX;
 use crate::model::text::{is_printable, printable};
@@ -207,7 +207,8 @@ pub(in crate::daemon::http) fn check_results(results: &Results) -> Result<(), Ap
     Ok(())
 }
 
-/// The results that a later attempt of a job gets, if there may be one.
+/// The results that a later attempt of a job gets, if there may be one. A single job without such
+/// results has this too, for its edits.
 pub(in crate::daemon::http) fn carried(
     draft: &Draft,
     results: Option<&Results>,
@@ -223,8 +224,14 @@ pub(in crate::daemon::http) fn carried(
         || may_be_requeued
         || draft.command.grace_secs().is_some()
         || draft.start.retries > 0 && draft.array.is_none();
-    let results = results.filter(|_| starts_again && draft.command.files.is_some())?;
-    Some(Carried { wanted: results.wanted.clone(), latest: None, before: None })
+    draft.command.files.as_ref()?;
+
+    let wanted = match results {
+        Some(results) if starts_again => results.wanted.clone(),
+        _ if draft.array.is_none() => Wanted::default(),
+        _ => return None,
+    };
+    Some(Carried { wanted, latest: None, before: None })
 }
 
 fn variables(submit: &Submit) -> Result<Vec<(ByteBuf, ByteBuf)>, ApiError> {

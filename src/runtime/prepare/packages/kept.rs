@@ -40,7 +40,7 @@ const OF_OTHER_FILES: [&str; 6] = ["-e ", "-r ", "-c ", "--", "./", "file:"];
 const MOVING: [&str; 6] = ["git+", "git =", "-f ", "find-links", "${", "/archive/"];
 
 /// The folders in which Python keeps compiled modules.
-const COMPILED: &str = "__pycache__";
+const COMPILED: &str = crate::model::files::BYTECODE;
 
 /// The environments that a list can use.
 #[derive(Debug, PartialEq, Eq)]

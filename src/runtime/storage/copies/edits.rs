@@ -12,7 +12,7 @@ use rustix::fs::{Mode, OFlags, Stat};
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteBuf, Bytes};
 
-use super::{COPIES, Copies, GIT, Given, load_if_there, modified};
+use super::{ChangeRecord, Copies, GIT, Given, modified};
 use crate::best_effort;
 use crate::fs::stamp::{FileTime, Stamp};
 use crate::model::cbor;
@@ -66,20 +66,21 @@ impl Copies {
     pub(crate) fn load_for_edits(folder: &Path) -> io::Result<(Self, File)> {
         let file = lock(folder)?;
         file.lock()?;
-        let copies = load_if_there(&folder.join(COPIES))?;
+        let copies = ChangeRecord::Copies.load(folder)?;
         Ok((copies.ok_or_else(|| io::Error::other("the job has ended"))?, file))
     }
 
     /// Replaces the stored list. It is flushed, because results cannot be read without it.
     pub(crate) fn save_edits(&mut self, folder: &Path) -> io::Result<()> {
         self.edits.tag = rand::random();
-        let new = folder.join(COPIES).with_extension("edited");
+        let list = ChangeRecord::Copies.path(folder);
+        let new = list.with_extension("edited");
         // A crash may have left one.
         best_effort::remove_file(&new);
         let mut file = open_new(&new)?;
         file.write_all(&cbor::encode(&*self))?;
         file.sync_data()?;
-        fs::rename(new, folder.join(COPIES))
+        fs::rename(new, list)
     }
 
     /// The places that take no edits.

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use rustix::fs::{AtFlags, Dir, FileType, statat};
+use rustix::fs::FileType;
 
-use super::{Copies, DEPTH_MAX, Given, is_folder};
-use crate::fs::below::{Top, open_below};
-use crate::model::files::join;
+use super::{Copies, Given, is_folder};
+use crate::fs::below::Top;
+use crate::fs::walk::Walk;
+use crate::model::files::SIDE_FILES;
 
 /// See [`Copies::survey`].
 #[derive(Default)]
@@ -18,42 +19,41 @@ pub(super) struct Survey {
 }
 
 impl Copies {
-    /// Looks at what an ended task has left in a folder. A task can create any number of folders,
-    /// so only those above the present one are in memory.
-    pub(super) fn survey(&self, project: &Top, folder: &[u8], depth: usize, survey: &mut Survey) {
-        let Ok(open) = open_below(&project.folder, folder) else { return };
-        for entry in Dir::read_from(&open).into_iter().flatten().flatten() {
-            let name = entry.file_name().to_bytes();
-            if matches!(name, b"." | b"..") {
-                continue;
-            }
-            let path = join(folder, name);
-            if let Some(index) = self.index(&path)
-                && (entry.file_type() == FileType::Directory)
+    /// Looks at what an ended task has left in its project.
+    pub(super) fn survey(&self, project: &Top) -> Survey {
+        let mut survey = Survey::default();
+        let Ok(mut walk) = Walk::new(&project.folder, b"") else { return survey };
+        while let Some(visited) = walk.next() {
+            let Ok(visited) = visited else { continue };
+            let path = &visited.path;
+            if let Some(index) = self.index(path)
+                && (visited.listed_type == FileType::Directory)
                     == (self.given.get(index) == Some(&Given::Folder))
             {
                 survey.present.insert(index);
             }
-            if entry.file_type() == FileType::RegularFile {
+
+            if visited.listed_type == FileType::RegularFile {
                 // The log of SQLite is of no use without its database.
-                survey
-                    .linked
-                    .extend(path.strip_suffix(b"-wal").filter(|it| self.has(it)).map(Vec::from));
+                let [.., log] = SIDE_FILES.map(str::as_bytes);
+                if let Some(database) = path.strip_suffix(log).filter(|path| self.has(path)) {
+                    survey.linked.insert(database.to_vec());
+                }
                 continue;
             }
-            let about = statat(&open, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW);
-            let Ok(about) = about else { continue };
+
+            let Ok(about) = visited.stat() else { continue };
             if is_folder(&about) {
-                if depth < DEPTH_MAX {
-                    self.survey(project, &path, depth + 1, survey);
-                }
-            } else if let Some((file, found)) = project.linked_file(&path) {
-                match (self.has_unchanged(&path, &about), self.has_unchanged(&file, &found)) {
-                    (true, false) => _ = survey.linked.insert(path),
+                // The files in a folder that cannot be entered stay.
+                _ = walk.enter(&visited);
+            } else if let Some((file, found)) = project.linked_file(path) {
+                match (self.has_unchanged(path, &about), self.has_unchanged(&file, &found)) {
+                    (true, false) => _ = survey.linked.insert(visited.path),
                     (false, true) => _ = survey.linked.insert(file),
                     _ => {}
                 }
             }
         }
+        survey
     }
 }

@@ -132,7 +132,7 @@ fn a_folder_in_which_nothing_has_changed_is_kept_as_a_whole() {
         copied: [0, 1, 2, 3, 4, 6, 7, 9].map(|at| Some(copied(at))).to_vec(),
     };
     let copies = Copies { spare: Some(spare), ..Copies::load(&folder).unwrap().unwrap() };
-    save(&folder.join(COPIES), &copies).unwrap();
+    ChangeRecord::Copies.save(&folder, &copies).unwrap();
     let project = folder.join("work/project");
     fs::write(project.join("more/result"), "text").unwrap();
     fs::remove_file(project.join("new/x")).unwrap();
