@@ -189,7 +189,7 @@ def shared_paths_of_moving_job(claim):
 
 
 def restarts_without_results(claim):
-    return claim.job.may_restart and (not claim.job.named or len(claim.job.indexes) > 1)
+    return claim.job.may_restart and (not claim.job.named or claim.job.is_array)
 
 
 def predecessor_is_attached(claim):
@@ -318,7 +318,7 @@ def folder_has_stayed_elsewhere(claim):
 
 
 def has_elements(claim):
-    return claim.job.lineage or len(claim.job.indexes) > 1
+    return claim.job.lineage or claim.job.is_array
 
 
 # Calls of services

@@ -22,9 +22,7 @@ NOT_GENERATED = {
     "each command gets it from the generator": "--dir --socket --name",
     "it needs a registry of packages or images": "--deps --refresh --image --shm-size",
     "only crowded plans type it, whose jobs have no project": "--chdir --no-upload --explain",
-    "only the first of several processes has results": (
-        "--nodes --ntasks-per-node --keep-going --label"
-    ),
+    "it concerns the processes on one node, which share their files": "--ntasks-per-node --label",
     "a job would wait for a time or for other jobs, which plans do not follow": (
         "--begin --exclusive --signal"
     ),

@@ -4,6 +4,7 @@ import plan
 from chain import SHAPES, elements_of
 from options import JOBS
 from plan import HURRY, SERVERS, USERS, Drawing, Step
+from trainings import add_training
 
 # A session uses few of these groups of paths, so that the user and the job meet often.
 PATHS = [
@@ -129,7 +130,8 @@ def draw(seed, commands):
         return plan.draw(seed, commands)
     steps = plan.draw(seed, commands) if seed % 4 < 2 else with_episodes(seed, commands)
     steps = add_hazards(seed, steps)
-    return add_roles(seed, steps) if seed % 5 in (2, 3) else steps
+    steps = add_roles(seed, steps) if seed % 5 in (2, 3) else steps
+    return add_training(seed, steps) if seed % 2 else steps
 
 
 def with_episodes(seed, commands):

@@ -61,7 +61,14 @@ class Job:
 
     @property
     def indexes(self):
-        return ["0", "1", "2"] if self.step.values("--array") else [""]
+        """Those of its elements, or the ranks of its nodes."""
+        if self.step.values("--nodes"):
+            return ["0", "1"]
+        return ["0", "1", "2"] if self.is_array else [""]
+
+    @property
+    def is_array(self):
+        return bool(self.step.values("--array"))
 
     @property
     def is_attached(self):

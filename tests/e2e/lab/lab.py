@@ -60,6 +60,13 @@ class Lab:
     def jobs_of(self, user):
         return [job for job in self.jobs.values() if job.user == user]
 
+    def checkpoints_of(self, job):
+        """The checkpoints that an ended job has saved, whether it has succeeded or not."""
+        is_done = self.witnesses.have_all("done", job)
+        if not is_done or job.state not in ("succeeded", "failed", "cancelled"):
+            return []
+        return self.references[job.user].checkpoints_of(job, self.jobs_of(job.user))
+
     def fault(self, kind, details):
         self.faults.append((kind, details))
 
@@ -149,6 +156,9 @@ class Lab:
                 if view.get("state") in ENDED:
                     job.state, job.reason = view["state"], view.get("reason") or ""
                     job.ended_at = self.witnesses.now()
+                    for version in self.checkpoints_of(job):
+                        version.saved_at = self.step_number
+                        self.counts[f"checkpoints of {job.state} jobs"] += 1
                 elif is_running(view) and not job.lineage:
                     last_active = time.monotonic()
                 if is_ending and not job.state:

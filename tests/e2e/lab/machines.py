@@ -8,6 +8,7 @@ import signal
 import socket
 import subprocess
 import time
+import uuid
 
 import psutil
 from aging import DAYS_BEHIND, AgingMesh
@@ -157,6 +158,14 @@ class Machines(AgingMesh):
         self.closed.add(machine)
         self.daemons[machine].kill()
         self.signal_all(machine, signal.SIGKILL)
+
+    def change_boot(self, machine):
+        """The next processes of a laptop that is off take it for one that has booted."""
+        boot = self.root / f"boot-{uuid.uuid4()}"
+        boot.write_text(f"{uuid.uuid4()}\n")
+        enter = ["nsenter", f"--mount={self.namespaces[machine]}"]
+        mount = ["mount", "--bind", boot, "/proc/sys/kernel/random/boot_id"]
+        subprocess.run([*enter, *mount], check=True)
 
     def signal_all(self, machine, signal_number):
         """Signals all processes of a laptop, except the process that holds its namespace."""

@@ -65,7 +65,8 @@ def main(root, defect=None):
     days = sum(int(step.target) for step in steps if step.command == "days")
     roles = {step.machine: step.target for step in steps if step.command == "roles"}
     is_crowded = any(COMMANDS[step.command].is_crowded for step in steps)
-    lab = Lab(root, SERVERS if SERVERS[1] in plan else SERVERS[:1], days, roles, is_crowded)
+    has_two_servers = SERVERS[1] in plan or "--nodes" in plan
+    lab = Lab(root, SERVERS if has_two_servers else SERVERS[:1], days, roles, is_crowded)
     if SERVERS[1] in plan:
         lab.machines.program.with_name("always-direct").touch()
     if defect:

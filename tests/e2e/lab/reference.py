@@ -27,9 +27,16 @@ class Version:
     # The step at which its user has learned that it is there.
     home_at: int | None = None
     is_given_up: bool = False
+    # Whether it is a whole file that counts also if its writer fails.
+    is_checkpoint: bool = False
+    # The step at which the writer of a checkpoint has ended. Later jobs with its place in `--out`
+    # resume from it, whether or not it has arrived.
+    saved_at: int | None = None
 
     def is_home_for(self, job):
-        is_earlier = self.home_at is not None and self.home_at < job.typed_at
+        resumes = job.step.command != "edit" and place_of(self.item) in job.named
+        times = [self.home_at, self.saved_at if resumes else None]
+        is_earlier = any(time is not None and time < job.typed_at for time in times)
         return is_earlier and self.writer.machine == job.machine
 
 
@@ -87,7 +94,7 @@ class Reference:
             units = {unit for it in each for unit in units_of(it)}
             if len(each) > 1 and not all("%" in it or has_rows(it) for it in units_of(action)):
                 continue
-            if units & used or not all(self.may_change(job, unit) for unit in units):
+            if units & used or not all(self.may_change(job, unit_of(unit)) for unit in units):
                 continue
             needs_file = action.startswith(("delete", "clear", "rename", "chmod"))
             if not needs_file or all(map(self.has_effect, each)):
@@ -111,10 +118,17 @@ class Reference:
             is_plain = all(it.comes_home and it.writer.machine == job.machine for it in earlier)
             comes_home = is_plain and place_of(item) in job.named
             recorded.append(Version(item, value, job, index, item not in before, comes_home))
+            was_folder = before.get(unit_of(item)) == "folder"
+            recorded[-1].is_checkpoint = action.startswith("checkpoint:") and not was_folder
             earlier.append(recorded[-1])
         return recorded
 
     def run(self, job, now):
+        if job.is_fresh:
+            for version in self.all_versions():
+                version.is_checkpoint &= place_of(version.item) not in job.named
+                version.saved_at = version.saved_at if version.is_checkpoint else None
+
         for action in filter(units_of, job.actions):
             for index in job.indexes:
                 own = action.replace("%", index)
@@ -125,7 +139,7 @@ class Reference:
 
     def diverge(self, units, now, cause=None):
         for unit in units:
-            self.diverged.setdefault(unit, (now, cause))
+            self.diverged.setdefault(unit_of(unit), (now, cause))
 
     def give_up(self, writers, now):
         """The user has agreed to lose what nodes have of these jobs."""
@@ -133,6 +147,16 @@ class Reference:
             if version.writer in writers and version.home_at is None:
                 version.is_given_up = True
                 self.diverge([unit_of(version.item)], now)
+
+    def checkpoints_of(self, job, jobs):
+        """Those that a job which has done all its work has saved in its own `--out` paths."""
+        shared = {place for other in jobs for place in other.shared}
+        return [
+            version
+            for version in self.all_versions()
+            if version.writer is job and version.is_checkpoint and version.comes_home
+            if not job.is_array and not version.is_given_up and place_of(version.item) not in shared
+        ]
 
     def note_arrivals(self, jobs, step_number):
         """A shared path comes home with its last job, and whole only if that job has succeeded."""

@@ -1,5 +1,7 @@
 """Brings a job to its end, as a user who needs its results."""
 
+from signal import SIGKILL
+
 from machines import soon
 
 
@@ -35,13 +37,20 @@ def bring_to_end(lab, job, **patience):
 
 def receive(lab, job, command="wait"):
     """Waits for the results of a job that has ended, on the machine that has submitted it."""
-    if job.is_attached and job.waited_at is None:
+    if job.is_attached and job.disturbances["close"] and job.process.popen.poll() == -SIGKILL:
+        # The plan has killed the command with its laptop, so the command has promised nothing.
+        is_whole = False
+    elif job.is_attached and job.waited_at is None:
         is_whole = lab.finish_about(job, "run", job.process, lab.witnesses.now())
     elif job.lineage:
         lab.type(job.machine, "wait", job.handle)
         is_whole = "arrived" in (soon(lambda: lab.view(job).get("results"), 1, 0.2) or {})
     else:
         is_whole = lab.type_about(job, job.machine, command, job.handle) and not job.is_attached
+    has_waited = not job.is_attached or job.waited_at is None and not job.disturbances["close"]
+    if has_waited and job.state == "failed":
+        for version in lab.checkpoints_of(job):
+            version.home_at = version.home_at or lab.step_number
     if job.waited_at is None:
         job.waited_at = lab.step_number
     if is_whole:

@@ -56,7 +56,7 @@ def cancel(lab, step, job):
 @job_command("requeue", draw_gated, weight=2, share=0.3)
 def requeue(lab, step, job):
     job.disturb("requeue")
-    lab.type_about(job, step.machine, "requeue", job.handle + ".1" * (len(job.indexes) > 1))
+    lab.type_about(job, step.machine, "requeue", job.handle + ".1" * job.is_array)
 
 
 @job_command("update", one_of(*JOBS), share=0.1)

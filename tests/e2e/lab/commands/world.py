@@ -5,9 +5,10 @@ import signal
 import files
 import options
 from jobs import Job
+from machines import soon
 from options import JOBS
 
-from commands import command, no_target
+from commands import command, job_command, no_target
 
 
 def draw_edit(drawing):
@@ -89,6 +90,22 @@ def close(lab, step):
         for session in lab.sessions.values():
             if session.machine == step.machine:
                 session.lose_commands()
+
+
+@job_command("power-cut", None, types=())
+def cut_power(lab, step, job):
+    """The job goes on and saves while its laptop is off. Then the laptop boots."""
+    is_running = lab.witnesses.have_all("waits", job) and not job.state
+    close(lab, step)
+    lab.machines.change_boot(step.machine)
+    lab.counts["power cuts"] += 1
+
+    lab.say(f"{job.name} may pass its gate")
+    lab.witnesses.open_gate(job.name)
+    if is_running:
+        soon(lambda: lab.witnesses.have_all("done", job), patience=10)
+    lab.machines.open(step.machine)
+    lab.settle(job, step)
 
 
 @command("restart", None, types=())

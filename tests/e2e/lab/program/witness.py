@@ -9,7 +9,8 @@ import files
 class Witness:
     def __init__(self, folder, job):
         self.folder, self.job = folder, job
-        self.index = os.environ.get("SLURM_ARRAY_TASK_ID", "")
+        rank = os.environ["NODE_RANK"] if os.environ.get("NNODES", "1") != "1" else ""
+        self.index = os.environ.get("SLURM_ARRAY_TASK_ID", rank)
         self.log = os.open(f"{folder}/log", os.O_WRONLY | os.O_APPEND)
         self.note("started")
 

@@ -26,7 +26,7 @@ def keeps_own_files(lab, job, version):
     """A later attempt finds the results of the one before. Of arrays, only preemptible ones do."""
     if len(lab.witnesses.events("started", job.name)) <= len(job.indexes):
         return True
-    return version.comes_home and (len(job.indexes) == 1 or bool(job.step.values("--preemptible")))
+    return version.comes_home and (not job.is_array or bool(job.step.values("--preemptible")))
 
 
 def may_have_happened(lab, read, version):

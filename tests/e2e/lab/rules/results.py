@@ -59,7 +59,9 @@ def check_anywhere(lab, user, versions):
         ]
 
     for job in sorted({version.writer for version, _ in missing()}, key=lambda it: it.typed_at):
-        lab.type(job.machine, "pull", job.handle, f"--to=../rescued-{job.name}")
+        # Only `--all` gets the shards of a checkpoint that one node has not finished.
+        every_part = ["--all"] * bool(job.step.values("--nodes"))
+        lab.type(job.machine, "pull", job.handle, f"--to=../rescued-{job.name}", *every_part)
     for version, value in missing():
         kind = "the data of a service is lost" if version.writer.lineage else "a result is lost"
         lab.fault(kind, f"no machine has {version.item} of {version.writer}: {value}")
