@@ -41,14 +41,20 @@ impl Node {
         });
         let home = awaited.and_then(|record| record.copy_of).map(|ballot| ballot.node);
         let others = awaited.into_iter().flat_map(|record| &record.holders.nodes).copied();
+        let has_files = spec.task.as_ref().is_some_and(|task| task.files.is_some());
+        let what = ToHold { job: spec.id, has_files, spec: Some(spec), has_mandate: true };
+        // The submitter of the earlier job may hold only its own jobs.
+        let can_hold = self.can_hold(what);
         let mut kept = vec![self.me];
         for node in home.into_iter().chain(others) {
-            if !kept.contains(&node) && self.directory.get(node).is_some_and(|it| it.is_alive()) {
+            let entry = self.directory.get(node);
+            if !kept.contains(&node)
+                && entry.is_some_and(|it| it.is_alive() && can_hold(it.report()))
+            {
                 kept.push(node);
             }
         }
-        let has_files = spec.task.as_ref().is_some_and(|task| task.files.is_some());
-        self.choose(ToHold { job: spec.id, has_files, spec: Some(spec), has_mandate: true }, kept)
+        self.choose(what, kept)
     }
 
     fn choose(&self, what: ToHold<'_>, mut kept: Vec<NodeId>) -> Vec<NodeId> {
