@@ -170,13 +170,15 @@ pub(super) fn elsewhere(dir: &Path) -> Vec<PathBuf> {
     let id = |path: &Path| std::fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
     let same = |place: &Path| place != dir && id(place).is_some() && id(place) == id(&dir);
     let mounts = mount_table::read().unwrap_or_default();
-    let within = |mount: &Mount| Some(mount.root.join(dir.strip_prefix(&mount.point).ok()?));
-    let inside: BTreeSet<PathBuf> = mounts.iter().filter_map(within).collect();
-    let seen = |mount: &Mount| {
-        let rest = inside.iter().filter_map(|folder| folder.strip_prefix(&mount.root).ok());
-        rest.map(|rest| mount.point.join(rest)).collect::<Vec<_>>()
-    };
-    let places: BTreeSet<PathBuf> = mounts.iter().flat_map(seen).collect();
+    let mut places = BTreeSet::new();
+    for own in &mounts {
+        let Ok(below) = dir.strip_prefix(&own.point) else { continue };
+        let inside = own.root.join(below);
+        // Other file systems are not asked, because their server may never answer.
+        let others = mounts.iter().filter(|other| other.device == own.device);
+        let seen = |other: &Mount| Some(other.point.join(inside.strip_prefix(&other.root).ok()?));
+        places.extend(others.filter_map(seen));
+    }
     places.into_iter().filter(|place| same(place)).collect()
 }
 

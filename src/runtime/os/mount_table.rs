@@ -6,6 +6,8 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 
 pub(crate) struct Mount {
+    /// The major and the minor number of its file system.
+    pub(crate) device: Vec<u8>,
     /// The mounted folder, as a path within its file system.
     pub(crate) root: PathBuf,
     pub(crate) point: PathBuf,
@@ -14,8 +16,10 @@ pub(crate) struct Mount {
 pub(crate) fn read() -> io::Result<Vec<Mount>> {
     let table = std::fs::read("/proc/self/mountinfo")?;
     let parse = |line: &[u8]| {
-        let mut fields = line.split(|byte| *byte == b' ').skip(3).map(unescape);
-        Some(Mount { root: fields.next()?, point: fields.next()? })
+        let mut fields = line.split(|byte| *byte == b' ').skip(2);
+        let device = fields.next()?.to_vec();
+        let mut paths = fields.map(unescape);
+        Some(Mount { device, root: paths.next()?, point: paths.next()? })
     };
     Ok(table.split(|byte| *byte == b'\n').filter_map(parse).collect())
 }
