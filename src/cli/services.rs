@@ -235,7 +235,7 @@ async fn stop(name: &str, client: &Client, printer: &Printer) -> Result<Exit, Fa
         let service = job.details.service.as_ref();
         service.is_some_and(|service| service.spec.name == name) && !job.state.is_ended()
     };
-    if others.is_empty() {
+    if jobs.is_empty() {
         jobs.extend(client.job(name).await.ok().filter(is_meant).map(|job| job.id));
     }
     if jobs.is_empty() {
