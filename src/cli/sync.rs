@@ -88,7 +88,7 @@ pub(super) async fn run(
             return Ok(if is_all { Exit::Done } else { Exit::Failed });
         }
     } else if !watch {
-        let told = Code::NoFiles.error(format!("job {id} takes edits once it runs"));
+        let told = Code::NoFiles.error(format!("{state}, and takes edits once it runs"));
         return Err(told.hint(format!("to wait for its start: gpuvine sync --watch {id}")).into());
     }
     printer.message(&format!("watching {}; press Ctrl-C to stop", syncer.source.root.display()));

@@ -634,7 +634,8 @@ fn a_failed_job_starts_again_as_often_as_its_user_allows() {
     }
 }
 
-/// The results of an attempt may arrive when the next one has begun with earlier ones.
+/// The results of an attempt may arrive when the next one has begun with earlier ones. An attempt
+/// that waits has no results, but it takes edits.
 #[test]
 fn only_the_running_attempt_hands_over_results() {
     let carried = Some(Carried { wanted: Wanted::default(), latest: None, before: None });
@@ -645,10 +646,11 @@ fn only_the_running_attempt_hands_over_results() {
         let manifest = FileHash([hash; 32]);
         home.handle(Input::Carried { task: attempt(number).task(0), manifest }).len()
     };
-    assert_eq!(carry(&mut home, 1, 1), 0);
+    assert_eq!([carry(&mut home, 1, 9), carry(&mut home, 2, 8)], [1, 0]);
     home.start(1);
     assert_eq!([carry(&mut home, 1, 1), carry(&mut home, 1, 1)], [1, 0]);
     home.end(1, Outcome::Exited { code: 3 });
+    assert_eq!(carry(&mut home, 1, 2), 0);
     home.start(2);
     assert_eq!(carry(&mut home, 1, 2), 0);
     let task = home.record().spec.task.as_ref().unwrap();
