@@ -106,7 +106,9 @@ def update_lacks_data(claim):
     keepers = [
         other for other in claim.earlier_jobs if other.lineage and claim.places & other.named
     ]
-    return not job.is_fresh and any(map(cannot_continue, keepers))
+    # The data would be that of a job which the new version waits for.
+    is_replaced = keepers and any(claim.places & other.named for other in job.awaited)
+    return not job.is_fresh and (is_replaced or any(map(cannot_continue, keepers)))
 
 
 def results_were_given_up(claim):
