@@ -21,6 +21,7 @@ use crate::daemon::files::{FolderLanes, ToStage};
 use crate::fs::below::open_below;
 use crate::fs::lane::Lane;
 use crate::model::compat::folder_id::FolderId;
+use crate::model::compat::sentences::Sentence;
 use crate::model::edits::EditRequest;
 use crate::model::files::{FileHash, split};
 use crate::model::folder::{
@@ -180,7 +181,7 @@ impl Executor {
             is_ended && speaks_for(from, user, &found.keeping.lock().user)
         };
         let Some(task) = found.filter(|it| it.is_open_to(from, of.secret) || is_of_user(it)) else {
-            return Ok(Err("its node no longer has a record of the task".into()));
+            return Ok(Err(Sentence::NoRecord.with("")));
         };
         let emptied = task.keeping.lock().files_removed.clone();
         if let Some(why) = task.removed().map(str::to_owned).or(emptied) {

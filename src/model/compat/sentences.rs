@@ -60,24 +60,30 @@ pub(crate) enum Sentence {
     FilesRemoved,
     /// A job has left no results, because its node was lost.
     LostWithNode,
+    /// A node does not know a task that has run there.
+    NoRecord,
     /// A node waits to be admitted to its mesh.
     NotAdmitted,
     /// A node cannot give namespaces to its tasks.
     NotIsolated,
     /// A task cannot get its files, because their sender is suspended. The job waits for that.
     SenderSuspended,
+    /// A task has more results than the reader can take.
+    TooLarge,
     /// A node cannot keep the tasks of different users apart in every way.
     UsersShare,
 }
 
 impl Sentence {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 9] = [
         Self::AwaitsResults,
         Self::FilesRemoved,
         Self::LostWithNode,
+        Self::NoRecord,
         Self::NotAdmitted,
         Self::NotIsolated,
         Self::SenderSuspended,
+        Self::TooLarge,
         Self::UsersShare,
     ];
 
@@ -86,9 +92,11 @@ impl Sentence {
             Self::AwaitsResults => "waiting for the results of ",
             Self::FilesRemoved => "files removed ",
             Self::LostWithNode => "it was lost with its node",
+            Self::NoRecord => "its node no longer has a record of the task",
             Self::NotAdmitted => "not yet admitted to mesh ",
             Self::NotIsolated => "not isolated: ",
             Self::SenderSuspended => "the command that sends its files is suspended: run `fg`",
+            Self::TooLarge => "the files have ",
             Self::UsersShare => "users share ",
         }
     }

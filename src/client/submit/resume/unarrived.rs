@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 
 use rustix::process::{Pid, test_kill_process};
 
-use super::{JOBS_MAX, Lender, Search, bytes_of, not_here, out_paths};
+use super::{JOBS_MAX, LISTED_BYTES_MAX, Lender, Search, bytes_of, not_here, out_paths};
 use crate::api::client::{ClientError, Presence};
 use crate::api::{Code, DeliveryState, JobStatus, JobView};
 use crate::client::Error;
-use crate::client::progress::TRY_AGAIN;
+use crate::client::progress::{TRY_AGAIN, size};
 use crate::client::results::nodes_of;
 use crate::client::submit::Sender;
 use crate::client::task_files::Refused;
@@ -89,11 +89,7 @@ impl Search<'_> {
         };
         let lender = match notice.during(|| what, self.list(indexed, job.clone())).await {
             Ok(Ok(lender)) => lender,
-            Ok(Err(Refused(why))) if Sentence::of(&why) == Some(Sentence::FilesRemoved) => {
-                self.index.give_up(&job.id);
-                return Ok(None);
-            }
-            Ok(Err(Refused(why))) => return self.do_without(&job, &printable(&why)).map(|()| None),
+            Ok(Err(Refused(why))) => return self.on_refusal(&job, &why).map(|()| None),
             Err(error) if error.error.is(Code::NoFiles) => return Ok(None),
             Err(error) => return self.do_without(&job, &error.error.message).map(|()| None),
         };
@@ -199,6 +195,24 @@ impl Search<'_> {
     async fn is_node_up(&self, job: &JobView) -> Result<bool, Error> {
         let node = job.node.as_deref().unwrap_or_default();
         Ok(self.user.client.presence(node).await? == Some(Presence::Up))
+    }
+
+    /// Lets the new job start only if neither waiting nor `pull` could bring the results.
+    fn on_refusal(&self, job: &JobView, why: &str) -> Result<(), Error> {
+        let warn = |why: &str| {
+            let warning = format!("the job starts without the results of job {}: {why}", job.id);
+            self.user.progress.message(&warning);
+        };
+        match Sentence::of(why) {
+            Some(Sentence::FilesRemoved) => {}
+            Some(Sentence::NoRecord) => warn(&printable(why)),
+            Some(Sentence::TooLarge) => {
+                warn(&format!("they have more than {}", size(LISTED_BYTES_MAX)));
+            }
+            _ => return self.do_without(job, &printable(why)),
+        }
+        self.index.give_up(&job.id);
+        Ok(())
     }
 
     /// Refuses the new job, unless its user chooses the older files.

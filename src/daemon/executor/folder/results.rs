@@ -11,6 +11,7 @@ use crate::content::{
     Appendix, Checksums, CollectError, RankReport, Selection, Serve, Source, Writers, ranks,
 };
 use crate::fs::lane::Lane;
+use crate::model::compat::sentences::Sentence;
 use crate::model::files::Manifest;
 use crate::model::folder::{FromFolder, resolve};
 use crate::model::results::Wanted;
@@ -85,7 +86,8 @@ pub(super) fn prepare(
     drop(no_edits);
     if found.bytes > wanted.bytes_max {
         let [all, disk] = [found.bytes, wanted.bytes_max].map(|it| ByteSize(it).display().si());
-        return Err(format!("the files have {all}, but the disk for them has only {disk}"));
+        let sizes = format!("{all}, but the disk for them has only {disk}");
+        return Err(Sentence::TooLarge.with(sizes));
     }
     found.add_removed(removed, selection);
     if let Some(checksums) = checksums.as_ref().filter(|_| reader == Reader::NextJob) {
