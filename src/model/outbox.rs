@@ -47,6 +47,11 @@ impl<E> Outbox<E> {
         self.effects.drain(..)
     }
 
+    /// Moves some effects before all others. Both groups keep their order.
+    pub(crate) fn put_first(&mut self, is_first: impl Fn(&E) -> bool) {
+        self.effects.make_contiguous().sort_by_key(|effect| !is_first(effect));
+    }
+
     /// Whether there are no effects.
     pub fn is_empty(&self) -> bool {
         self.effects.is_empty()

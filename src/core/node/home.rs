@@ -83,6 +83,8 @@ impl Node {
         mut effects: Outbox<replicas::Effect>,
         turn: &mut Turn<'_>,
     ) {
+        // Other effects can change a job at once. Its new record must be stored after the old ones.
+        effects.put_first(|effect| matches!(effect, replicas::Effect::Job(_)));
         for effect in effects.drain() {
             match effect {
                 replicas::Effect::Choose(job, kept) => self.choose_holders(job, &kept, turn),

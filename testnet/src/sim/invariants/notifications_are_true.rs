@@ -54,8 +54,11 @@ impl Job {
     }
 
     fn on_synced(&mut self, record: &JobRecord) -> Result<(), String> {
-        for event in record.spec.notify.iter().flat_map(|notify| notify.done()) {
-            self.arrivals(event).recorded_in.get_or_insert(record.epoch);
+        // A home stores a cancellation at once, with a record that its holders may never get.
+        if !record.cancelled || record.state.is_ended() {
+            for event in record.spec.notify.iter().flat_map(|notify| notify.done()) {
+                self.arrivals(event).recorded_in.get_or_insert(record.epoch);
+            }
         }
         self.on_stored(record)
     }
