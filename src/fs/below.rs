@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::ffi::OsStringExt as _;
+use std::os::unix::fs::fchown;
 
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, fstat, openat, readlinkat, statat};
 
@@ -93,4 +94,18 @@ pub(crate) fn open_file_below(
         return Err(io::Error::other("it belongs to another user"));
     }
     Ok((file.into(), found))
+}
+
+/// Creates a file that must not exist yet. It belongs to `owner`, a user and a group, if given.
+pub(crate) fn create_file_in(
+    folder: &OwnedFd,
+    name: impl rustix::path::Arg,
+    owner: Option<(u32, u32)>,
+) -> io::Result<File> {
+    let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+    let file = File::from(openat(folder, name, flags, Mode::from_raw_mode(0o644))?);
+    if let Some((user, group)) = owner {
+        fchown(&file, Some(user), Some(group))?;
+    }
+    Ok(file)
 }

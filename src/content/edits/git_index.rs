@@ -6,17 +6,15 @@
 //! `man gitformat-index` describes the format.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::fchown;
 
-use rustix::fs::{Mode, OFlags, openat, renameat};
+use rustix::fs::renameat;
 use sha1::{Digest as _, Sha1};
 use sha2::Sha256;
 
 use crate::best_effort;
-use crate::fs::below::{open_below, open_file_below};
+use crate::fs::below::{create_file_in, open_below, open_file_below};
 use crate::model::files::{ancestors, join};
 use crate::runtime::{Copies, GIT};
 
@@ -71,12 +69,7 @@ fn rewrite(
         return Ok(());
     };
     best_effort::unlink(&folder, NEW_INDEX);
-    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-    let mut new = File::from(openat(&folder, NEW_INDEX, flags, Mode::from_raw_mode(0o644))?);
-    if let Some((user, group)) = owner {
-        fchown(&new, Some(user), Some(group))?;
-    }
-    new.write_all(&index)?;
+    create_file_in(&folder, NEW_INDEX, owner)?.write_all(&index)?;
     Ok(renameat(&folder, NEW_INDEX, &folder, INDEX)?)
 }
 

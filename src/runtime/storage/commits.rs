@@ -6,12 +6,11 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, BufWriter, Read, Seek as _, Write};
-use std::os::unix::fs::fchown;
 
 use flate2::Compression;
 use flate2::read::ZlibDecoder;
 use flate2::write::ZlibEncoder;
-use rustix::fs::{FileType, Mode, OFlags, openat};
+use rustix::fs::FileType;
 use sha1::{Digest, Sha1};
 use sha2::Sha256;
 
@@ -19,7 +18,7 @@ use super::changes::Change;
 use super::copies::GIT;
 use super::work_folder::WorkFolder;
 use crate::best_effort;
-use crate::fs::below::{open_below, open_file_below};
+use crate::fs::below::{create_file_in, open_below, open_file_below};
 use crate::fs::walk::Walk;
 use crate::model::files::join;
 
@@ -59,11 +58,7 @@ impl WorkFolder {
 
             let folder = open_below(&self.top.folder, repository)?;
             let name = format!("commits-{task}.bundle");
-            let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-            let bundle = File::from(openat(&folder, &name, flags, Mode::from_raw_mode(0o644))?);
-            if let Some((user, group)) = self.owner {
-                fchown(&bundle, Some(user), Some(group))?;
-            }
+            let bundle = create_file_in(&folder, &name, self.owner)?;
 
             let written = if id.len() == 2 * Sha1::output_size() {
                 self.write_bundle::<Sha1>("# v2 git bundle\n", &added, &bundle)

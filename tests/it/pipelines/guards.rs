@@ -139,6 +139,16 @@ async fn each_version_of_a_file_that_all_elements_write_arrives() {
 
 #[deadline::test]
 #[ignore = "slow"]
+async fn a_result_that_a_later_element_of_its_batch_replaces_arrives() {
+    let job = "mkdir -p runs; i=$SLURM_ARRAY_TASK_ID; echo $i >runs/$((i % 3 ? i : i - 1))";
+    let desk = Desk::new(&[("job.sh", job)]).await;
+    desk.run("gpuvine submit -J a --array 1-200 --out runs sh job.sh; gpuvine wait a").await;
+    assert_eq!(desk.run("cat runs/* | sort -u | wc -l").await, "200\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
 async fn a_touched_file_is_neither_an_edit_nor_a_result() {
     let desk = Desk::new(&[(".gitignore", "keys"), ("keys", "secret")]).await;
     desk.run(
