@@ -46,32 +46,30 @@ pub(crate) struct TaskFiles<'a> {
     /// A client of the job's home.
     home: &'a Client,
     job: String,
-    /// The node and the element, if `job` is an ended task that is reached without a home.
-    kept: Option<(String, Option<u32>)>,
-    /// Whether the home answers itself, about the files with which the job will start.
-    is_next_start: bool,
-    /// In that case: the attempt that runs, if the job does not wait.
-    running: Option<u64>,
+    folder: Folder,
     disk: Lane,
+}
+
+#[derive(Debug)]
+enum Folder {
+    /// The folder of the job's latest task, which is reached through its home.
+    Latest,
+    /// The folder of an ended task, which is reached without a home.
+    Kept { node: String, element: Option<u32> },
+    /// The files with which the job will start next. Its home has them.
+    NextStart { running_attempt: Option<u64> },
 }
 
 impl<'a> TaskFiles<'a> {
     pub(crate) fn new(home: &'a Client, job: &str) -> Self {
-        Self {
-            home,
-            job: job.into(),
-            kept: None,
-            is_next_start: false,
-            running: None,
-            disk: Lane::new(1),
-        }
+        Self { home, job: job.into(), folder: Folder::Latest, disk: Lane::new(1) }
     }
 
     /// The files with which a job will start. They take only edits, and no request is repeated
     /// after a lost connection, so that a running task does not wait for its next edit.
     pub(super) fn of_next_start(home: &'a Client, job: &JobView) -> Self {
-        let running = (job.state == JobStatus::Running).then_some(job.attempt);
-        Self { is_next_start: true, running, ..Self::new(home, &job.id) }
+        let running_attempt = (job.state == JobStatus::Running).then_some(job.attempt);
+        Self { folder: Folder::NextStart { running_attempt }, ..Self::new(home, &job.id) }
     }
 
     /// The files that have a path of a job, and the folder in them to which it is relative. A path
@@ -97,7 +95,7 @@ impl<'a> TaskFiles<'a> {
 
     /// The files that a node has kept of an ended task, or of one of its elements.
     pub(crate) fn kept(client: &'a Client, node: &str, task: &str, element: Option<u32>) -> Self {
-        Self { kept: Some((node.into(), element)), ..Self::new(client, task) }
+        Self { folder: Folder::Kept { node: node.into(), element }, ..Self::new(client, task) }
     }
 
     /// What is in a folder, and whether that is not all.
@@ -128,7 +126,7 @@ impl<'a> TaskFiles<'a> {
         let mut ends = match self.connect().await {
             Ok(ends) => ends,
             Err(ClientError::Api(error)) => {
-                return self.kept.is_some() && error.is(Code::NoFiles)
+                return matches!(self.folder, Folder::Kept { .. }) && error.is(Code::NoFiles)
                     || is_removal(&error.message);
             }
             Err(_) => return false,
@@ -138,10 +136,14 @@ impl<'a> TaskFiles<'a> {
     }
 
     async fn connect(&self) -> Result<Ends, ClientError> {
-        let stream = match &self.kept {
-            Some((node, element)) => self.home.kept_folder(node, &self.job, *element).await?,
-            None if self.is_next_start => self.home.edits(&self.job, self.running).await?,
-            None => self.home.folder(&self.job).await?,
+        let stream = match &self.folder {
+            Folder::Latest => self.home.folder(&self.job).await?,
+            Folder::Kept { node, element } => {
+                self.home.kept_folder(node, &self.job, *element).await?
+            }
+            Folder::NextStart { running_attempt } => {
+                self.home.edits(&self.job, *running_attempt).await?
+            }
         };
         Ok(split(content::stream(stream)))
     }
@@ -263,7 +265,7 @@ impl<'a> TaskFiles<'a> {
             if clock::now().since(asked) >= LONG {
                 until = clock::now() + RESTARTS_WITHIN;
             }
-            if clock::now() >= until || self.is_next_start {
+            if clock::now() >= until || matches!(self.folder, Folder::NextStart { .. }) {
                 return Err(error);
             }
             clock::sleep_until(Some(clock::now() + TRY_AGAIN)).await;

@@ -62,13 +62,14 @@ pub(crate) fn describe(
     known: Option<u64>,
 ) -> io::Result<(ProjectState, Vec<(ByteBuf, Version)>)> {
     let editor;
-    let copies = match folder.changes.copies.as_ref().filter(|it| it.edits.pending.is_empty()) {
-        Some(copies) => copies,
-        None => {
-            editor = Editor::open(folder)?;
-            &editor.copies
-        }
-    };
+    let copies =
+        match folder.changes.copies.as_ref().filter(|copies| copies.edits.pending.is_empty()) {
+            Some(copies) => copies,
+            None => {
+                editor = Editor::open(folder)?;
+                &editor.copies
+            }
+        };
     let state = ProjectState {
         tag: copies.edits.tag,
         root: copies.edits.root.clone().unwrap_or_default(),

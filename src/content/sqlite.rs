@@ -24,13 +24,13 @@ use crate::clock;
 use crate::fs::below::open_file_below;
 use crate::fs::space::Space;
 use crate::fs::stamp::unnamed_file;
-use crate::model::files::{FileHash, SIDE_FILES};
+use crate::model::files::{FileHash, SIDE_FILES, side_file};
 use crate::model::time::Duration;
 
 const HEADER: &[u8; 16] = b"SQLite format 3\0";
-const JOURNAL: &[u8] = SIDE_FILES[0].as_bytes();
-const WAL: &[u8] = SIDE_FILES[2].as_bytes();
-const WAL_INDEX: &[u8] = SIDE_FILES[1].as_bytes();
+const JOURNAL: &[u8] = side_file::JOURNAL.as_bytes();
+const WAL: &[u8] = side_file::WAL.as_bytes();
+const WAL_INDEX: &[u8] = side_file::WAL_INDEX.as_bytes();
 
 /// SQLite locks bytes from this offset on, and stores nothing in their page.
 const LOCK_PAGE: u64 = 1 << 30;

@@ -315,10 +315,17 @@ pub fn split(path: &[u8]) -> (&[u8], &[u8]) {
 #[cfg(feature = "daemon")]
 pub(crate) const BYTECODE: &str = "__pycache__";
 
-/// What SQLite adds to the name of a database for its journal, the index of its write-ahead log,
-/// and that log. A database with the wrong one of these files is corrupt.
+/// What SQLite adds to the name of a database for the files beside it.
 #[cfg(feature = "daemon")]
-pub(crate) const SIDE_FILES: [&str; 3] = ["-journal", "-shm", "-wal"];
+pub(crate) mod side_file {
+    pub(crate) const JOURNAL: &str = "-journal";
+    pub(crate) const WAL_INDEX: &str = "-shm";
+    pub(crate) const WAL: &str = "-wal";
+}
+
+/// A database with the wrong one of these files is corrupt.
+#[cfg(feature = "daemon")]
+pub(crate) const SIDE_FILES: [&str; 3] = [side_file::JOURNAL, side_file::WAL_INDEX, side_file::WAL];
 
 /// The path of the database to which a file with this path would belong.
 #[cfg(feature = "daemon")]

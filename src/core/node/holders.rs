@@ -49,7 +49,7 @@ impl Node {
         for node in home.into_iter().chain(others) {
             let entry = self.directory.get(node);
             if !kept.contains(&node)
-                && entry.is_some_and(|it| it.is_alive() && can_hold(it.report()))
+                && entry.is_some_and(|entry| entry.is_alive() && can_hold(entry.report()))
             {
                 kept.push(node);
             }

@@ -27,7 +27,7 @@ use crate::best_effort;
 use crate::clock;
 use crate::fs::below::open_below;
 use crate::fs::walk::DEPTH_MAX;
-use crate::model::files::{SIDE_FILES, split};
+use crate::model::files::{side_file, split};
 use crate::model::id::JobId;
 use crate::model::pipeline::SharedPath;
 use crate::model::time::Duration;
@@ -45,7 +45,7 @@ const NOTES: &str = "shared-paths";
 const NOTED_FOR: Duration = Duration::from_hours(365 * 24);
 
 /// What is added to the name of a database for the files that move with it.
-const ENDINGS: [&str; 4] = ["", SIDE_FILES[0], SIDE_FILES[1], SIDE_FILES[2]];
+const ENDINGS: [&str; 4] = ["", side_file::JOURNAL, side_file::WAL_INDEX, side_file::WAL];
 
 /// One such folder. All methods block.
 #[derive(Debug)]

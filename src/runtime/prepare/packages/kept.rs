@@ -19,6 +19,7 @@ use super::{Format, links, requirements};
 use crate::clock;
 
 use crate::model::cbor;
+use crate::model::files::BYTECODE;
 use crate::model::time::{Duration, WallTime};
 use crate::runtime::prepare::places::KEPT_FOR;
 
@@ -38,9 +39,6 @@ const OF_OTHER_FILES: [&str; 6] = ["-e ", "-r ", "-c ", "--", "./", "file:"];
 /// Signs of a package that may have other code under the same version. An installer would leave
 /// the one that is installed.
 const MOVING: [&str; 6] = ["git+", "git =", "-f ", "find-links", "${", "/archive/"];
-
-/// The folders in which Python keeps compiled modules.
-const COMPILED: &str = crate::model::files::BYTECODE;
 
 /// The environments that a list can use.
 #[derive(Debug, PartialEq, Eq)]
@@ -147,7 +145,7 @@ impl Inventory {
 
             let sum = checksum(&at, |name| rest.push([&path, name.as_bytes()].join(&b'/')))?;
             if known.get(path.as_slice()).is_some_and(|known| *known != sum) {
-                match fs::remove_dir_all(at.join(COMPILED)) {
+                match fs::remove_dir_all(at.join(BYTECODE)) {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                     _ => {}
                 }
@@ -189,7 +187,7 @@ fn checksum(folder: &Path, mut on_folder: impl FnMut(&OsStr)) -> io::Result<u64>
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let name = entry.file_name();
-        if name == COMPILED {
+        if name == BYTECODE {
             continue;
         }
         // A new file often gets the inode of one that was just removed.
@@ -244,14 +242,14 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let path = |package: &str, name: &str| root.path().join(package).join(name);
         for package in ["own", "other"] {
-            fs::create_dir_all(path(package, COMPILED)).unwrap();
+            fs::create_dir_all(path(package, BYTECODE)).unwrap();
             fs::write(path(package, "a.py"), "one").unwrap();
         }
         let before = Inventory::take(root.path(), None).unwrap();
         fs::write(path("own", "new"), "two").unwrap();
         fs::rename(path("own", "new"), path("own", "a.py")).unwrap();
         let after = Inventory::take(root.path(), Some(&before)).unwrap();
-        assert!(!path("own", COMPILED).exists() && path("other", COMPILED).exists());
+        assert!(!path("own", BYTECODE).exists() && path("other", BYTECODE).exists());
         assert!(Inventory::checked(root.path(), &cbor::encode(&after)).is_some());
     }
 

@@ -7,7 +7,7 @@ use rustix::fs::FileType;
 use super::{Copies, Given, is_folder};
 use crate::fs::below::Top;
 use crate::fs::walk::Walk;
-use crate::model::files::SIDE_FILES;
+use crate::model::files::side_file;
 
 /// See [`Copies::survey`].
 #[derive(Default)]
@@ -35,7 +35,7 @@ impl Copies {
 
             if visited.listed_type == FileType::RegularFile {
                 // The log of SQLite is of no use without its database.
-                let [.., log] = SIDE_FILES.map(str::as_bytes);
+                let log = side_file::WAL.as_bytes();
                 if let Some(database) = path.strip_suffix(log).filter(|path| self.has(path)) {
                     survey.linked.insert(database.to_vec());
                 }
