@@ -355,6 +355,7 @@ impl EventLoop {
         match request {
             Request::Adopt { adoption, reply } => drop(reply.send(self.adopt(*adoption))),
             Request::Carrying { task, reply } => drop(reply.send(self.carrying(task))),
+            Request::NotCarried(task) => self.node.on_not_carried(task),
             Request::Starts { job, reply } => drop(reply.send(self.starts(job))),
             Request::KeeperOfEdits { job, reply } => _ = reply.send(self.keeper_of_edits(job)),
             Request::Carry { job, reply } => self.carry_now(job, reply),

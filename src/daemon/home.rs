@@ -21,7 +21,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use self::attachment::{Attachment, UserInput};
-use self::carrying::{carry_last, is_carried};
+use self::carrying::{carry_last, is_carried, without_restart};
 use super::inbox::Inbox;
 use super::streams::Streams;
 use crate::api::attach;
@@ -99,28 +99,32 @@ pub(crate) async fn run(
     let home = HomeStream::new(INPUT, output.is_some());
     let mut job = Job { home, stream: None, output, user, taken: 0 };
     while !job.is_over() {
-        let told = match job.next(&mut orders).await {
+        let mut told = match job.next(&mut orders).await {
             Event::Order(None) => return,
             event => job.handle(event),
         };
         job.update();
-        if let (Some(Input::Ended { task, outcome, .. }), Some(streams)) = (&told, &streams) {
+        if let (Some(Input::Ended { task, outcome, .. }), Some(streams)) = (&mut told, &streams) {
             let mut carried = Box::pin(carry_last(streams, &inbox, *task, outcome));
-            loop {
+            let unstored = loop {
                 tokio::select! {
                     biased;
-                    () = &mut carried => break,
+                    unstored = &mut carried => break unstored,
                     order = orders.recv() => match order {
                         None => return,
                         // A job that is cancelled does not start again.
                         Some(Order::Stop { .. }) => {
                             if !is_carried(&inbox, *task).await {
-                                break;
+                                break None;
                             }
                         }
                         Some(order) => job.obey(order),
                     },
                 }
+            };
+            drop(carried);
+            if let Some(error) = unstored {
+                *outcome = without_restart(outcome, &error);
             }
         }
         if let Some(told) = told {

@@ -58,6 +58,8 @@ pub(crate) enum Request {
         task: TaskId,
         reply: oneshot::Sender<Option<Carrying>>,
     },
+    /// The last results of the attempt with this first task cannot be stored.
+    NotCarried(TaskId),
     /// What the next attempt of a job starts with. `None` unless that can be changed at present.
     Starts {
         job: JobId,

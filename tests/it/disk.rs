@@ -250,3 +250,19 @@ fn data_of(node: &Node) -> impl Iterator<Item = PathBuf> {
     let caches = std::fs::read_dir(node.dir.join("tasks/caches")).unwrap().flatten();
     caches.filter(|it| it.file_name().to_string_lossy().starts_with("data-")).map(|it| it.path())
 }
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_job_does_not_start_again_without_a_checkpoint_that_its_home_cannot_store() {
+    let Some((mesh, _disk)) = with_small_disk(32).await else { return };
+    let root = project(&mesh, "project", &[("code", "")]);
+    let script = "mkdir -p runs; head -c 20000000 /dev/urandom >runs/last.pt; false";
+    let beta = &mesh.nodes[1];
+    run(beta, &root, &["-dJa", "--retries", "1", "--out", "runs", "--", "sh", "-c", script]).await;
+
+    let waited = gpuvine(beta, &["wait", "a"], b"").await;
+    let why = "exit code 1; it was not started again, because its home cannot store its results";
+    assert!(text(&waited.stdout).contains(why), "{waited:?}");
+    assert_eq!(root.join("runs/last.pt").metadata().unwrap().len(), 20_000_000);
+    mesh.stop().await.unwrap();
+}

@@ -108,6 +108,8 @@ struct Entry {
     /// Whether the job is from before the daemon's restart and has lost its user. Such jobs are
     /// followed, but never placed again.
     recalled: bool,
+    /// Whether this home cannot store the results of the running attempt. No other one follows.
+    lacks_results: bool,
     /// Whether another node may have become its home. It then waits for [`Input::Adopt`].
     unconfirmed: bool,
     /// Whether it is new and waits for an always-on home, so that it does not start from here.
@@ -362,6 +364,7 @@ impl Entry {
             offer_unanswered: false,
             awaits_question: false,
             recalled: false,
+            lacks_results: false,
             unconfirmed: false,
             awaits_home: false,
             hold_later: None,

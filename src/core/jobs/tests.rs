@@ -634,6 +634,22 @@ fn a_failed_job_starts_again_as_often_as_its_user_allows() {
     }
 }
 
+#[test]
+fn a_job_whose_results_cannot_be_stored_does_not_start_again() {
+    let failed = Outcome::Exited { code: 3 };
+    let mut home = restartable(5, None);
+    home.start(1);
+    home.end(1, failed.clone());
+    home.start(2);
+
+    home.jobs.on_not_carried(task(1));
+    assert_eq!(requests(&home.end(2, failed.clone())), [attempt(3)]);
+    home.start(3);
+
+    home.jobs.on_not_carried(task(3));
+    assert!(requests(&home.end(3, failed)).is_empty() && home.state().is_ended());
+}
+
 /// The results of an attempt may arrive when the next one has begun with earlier ones. An attempt
 /// that waits has no results, but it takes edits.
 #[test]

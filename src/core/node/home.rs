@@ -44,6 +44,12 @@ impl Node {
         });
     }
 
+    /// See [`jobs::Jobs::on_not_carried`].
+    #[cfg(feature = "daemon")]
+    pub(crate) fn on_not_carried(&mut self, task: TaskId) {
+        self.jobs.on_not_carried(task);
+    }
+
     pub(super) fn route_jobs(&mut self, mut effects: Outbox<jobs::Effect>, turn: &mut Turn<'_>) {
         for effect in effects.drain() {
             match effect {

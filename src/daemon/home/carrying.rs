@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use super::overlays::{Change, GOT_WITHIN, record};
 use super::tasks::Tasks;
+use crate::api::messages;
 use crate::clock;
 use crate::content::ranks::JobPhase;
 use crate::content::{Fetch, FetchError, Latest, Selection, Store, found};
@@ -34,8 +35,8 @@ const SHARE: u32 = 20;
 /// without. Then they are lost if the home is.
 const ALONE_MAX: u32 = 3;
 
-/// How often the last results of a task are asked for. Without them, the next attempt starts with
-/// older ones.
+/// How often the last results of a task are asked for. If its node does not give them, the next
+/// attempt starts with older ones.
 const LAST_TRIES: u32 = 3;
 
 /// The same, with pauses, for a job that has given way: long enough for a reboot of its node.
@@ -67,9 +68,16 @@ pub(crate) async fn carry(streams: Streams, inbox: Inbox, task: TaskId) {
 /// Gets the last results of a task that has ended like this, if its job may start again. To be
 /// called before the core hears of the end: if this daemon stops meanwhile, the next one hears of
 /// it again.
-pub(crate) async fn carry_last(streams: &Streams, inbox: &Inbox, task: TaskId, outcome: &Outcome) {
-    let now = inbox.ask(|reply| Request::Carrying { task, reply }).await.flatten();
-    let Some(now) = now else { return };
+///
+/// If this node cannot store them, the job does not start again, and this returns why. Its user
+/// can then resume from the results on the job's nodes.
+pub(crate) async fn carry_last(
+    streams: &Streams,
+    inbox: &Inbox,
+    task: TaskId,
+    outcome: &Outcome,
+) -> Option<io::Error> {
+    let now = inbox.ask(|reply| Request::Carrying { task, reply }).await.flatten()?;
     // Of several tasks, another one may have given way, and this one then saves and exits with 0.
     let has_others = now.nodes.len() > 1;
     let outcome =
@@ -82,7 +90,7 @@ pub(crate) async fn carry_last(streams: &Streams, inbox: &Inbox, task: TaskId, o
     let may_start_again = now.has_retries || now.restarts_by_itself && is_fault_of_node;
     let is_retried = (outcome.exit_code() != 0 || has_others) && may_start_again;
     if !continues && !is_retried {
-        return;
+        return None;
     }
 
     let phase = match outcome.exit_code() {
@@ -90,15 +98,34 @@ pub(crate) async fn carry_last(streams: &Streams, inbox: &Inbox, task: TaskId, o
         0 => JobPhase::Succeeded,
         _ => JobPhase::Failed,
     };
+    let mut last_error = None;
     for tries in 0..if outcome.has_requeue() { PATIENT_TRIES } else { LAST_TRIES } {
-        let Err(error) = carry_once(streams, inbox, task, Occasion::End(phase)).await else {
-            return;
-        };
+        let error = carry_once(streams, inbox, task, Occasion::End(phase)).await.err()?;
         tracing::warn!(%task, %error, "cannot get the last results of a task");
+        last_error = Some(error);
         if outcome.has_requeue() {
             clock::sleep_until(Some(clock::now() + GET_AGAIN.wait(tries))).await;
         }
     }
+
+    // The elements of an array start again one by one, in other tasks.
+    let is_one_job = !matches!(outcome, Outcome::Batch { .. });
+    let FetchError::Disk(error) = last_error.filter(|_| is_one_job && !is_fault_of_node)? else {
+        return None;
+    };
+    inbox.tell(Request::NotCarried(now.first)).await;
+    Some(error)
+}
+
+/// Adds to a failure that the job does not start again.
+pub(super) fn without_restart(outcome: &Outcome, error: &io::Error) -> Outcome {
+    if outcome.exit_code() == 0 {
+        return outcome.clone();
+    }
+    Outcome::failed(format!(
+        "{}; it was not started again, because its home cannot store its results: {error}",
+        messages::outcome(outcome)
+    ))
 }
 
 /// Whether the results of a task are still wanted for another attempt.

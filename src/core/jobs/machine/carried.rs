@@ -8,6 +8,14 @@ use crate::model::results::Carried;
 use crate::model::task::{TaskId, TaskSpec};
 
 impl Jobs {
+    /// The results of this attempt cannot be stored, so the next one would begin with older files.
+    #[cfg(any(feature = "daemon", test))]
+    pub(crate) fn on_not_carried(&mut self, task: TaskId) {
+        if let Some(entry) = self.entry(task) {
+            entry.lacks_results = true;
+        }
+    }
+
     pub(super) fn on_carried(
         &mut self,
         task: TaskId,

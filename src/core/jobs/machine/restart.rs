@@ -162,7 +162,8 @@ impl Entry {
             Some(batch) => batch.tries.after(status),
             None => record.earlier.iter().filter(is_alike).count(),
         };
-        !record.cancelled && !self.recalled && before < record.spec.restarts_after(status)
+        let may_start = !record.cancelled && !self.recalled && !self.lacks_results;
+        may_start && before < record.spec.restarts_after(status)
     }
 }
 
