@@ -15,6 +15,7 @@ pub(crate) mod edits;
 mod error;
 pub(crate) mod history;
 pub(crate) mod in_place;
+mod indexes;
 pub(crate) mod job;
 mod links;
 pub(crate) mod pipeline;
@@ -31,12 +32,10 @@ pub(crate) mod user;
 pub(crate) mod when;
 
 use std::fs::{File, TryLockError};
-use std::os::unix::ffi::OsStrExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 pub(crate) use self::error::{Error, ErrorKind, explain_numbers};
-use crate::content::hash;
-use crate::content::index::ResultIndex;
+pub(crate) use self::indexes::index_of;
 use crate::model::time::Duration;
 
 /// Time between two tries to take a lock. A thread that waited for it would block Ctrl-C.
@@ -46,12 +45,6 @@ const LOCK_AGAIN: Duration = Duration::from_millis(20);
 fn state_home() -> PathBuf {
     let named = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|it| it.is_absolute());
     named.unwrap_or_else(|| std::env::home_dir().unwrap_or_else(|| "/".into()).join(".local/state"))
-}
-
-/// The index of the project in this folder.
-pub(crate) fn index_of(root: &Path) -> ResultIndex {
-    let name = hash(root.as_os_str().as_bytes()).to_string();
-    ResultIndex::at(state_home().join("gpuvine-results").join(&name[..32]))
 }
 
 /// Waits for the exclusive lock of a file. On a file system without locks, it returns at once.

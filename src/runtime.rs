@@ -26,7 +26,7 @@ pub(crate) use self::os::control_groups::ControlGroups;
 pub(crate) use self::os::open_files::raise as raise_open_files;
 pub(crate) use self::os::owner::task_above;
 pub(crate) use self::os::port::{connect_as, ports_of};
-pub(crate) use self::os::processes::{ForeignProcess, descendants, to_pid, user_of};
+pub(crate) use self::os::processes::{ForeignProcess, descendants, is_running, user_of};
 pub(crate) use self::os::programs::{
     find_program, installed_program, is_for_this_machine, not_started, only_root_can_replace,
     running_program, shown_program,

@@ -18,7 +18,7 @@ use crate::client::Error;
 use crate::client::progress::Notice;
 use crate::client::task_files::{LeftOut, TaskFiles, not_copied, received};
 use crate::content::index::ResultIndex;
-use crate::content::ranks::{RANK_SUFFIX, is_of_other_rank};
+use crate::content::ranks::{RANK_SUFFIX, is_of_other_rank, why_all_is_missing};
 use crate::content::sqlite::is_database;
 use crate::content::{Destination, Guard, Kept, Receipt, Selection};
 use crate::fs::lane::Lane;
@@ -329,8 +329,7 @@ impl Arriving {
 
 /// Why the part of a node is missing among the results of a job on several nodes, if it is.
 pub(crate) fn missing_part(has_ranks: bool, left_out: &LeftOut) -> Option<&str> {
-    let whole = left_out.iter().find(|(path, _)| has_ranks && path.is_empty());
-    whole.map(|(_, why)| why.as_str())
+    why_all_is_missing(left_out).filter(|_| has_ranks)
 }
 
 /// The names of the nodes that have the results of a job.

@@ -197,11 +197,15 @@ impl Part {
         Self { listing, ..Self::default() }
     }
 
-    /// A node whose task was lost also names the empty path.
     fn why_missing(&self) -> Option<&str> {
-        let whole = self.listing.left_out.iter().find(|(path, _)| path.is_empty());
-        whole.map(|(_, why)| why.as_str())
+        why_all_is_missing(&self.listing.left_out)
     }
+}
+
+/// The reason that is given for the empty path: a task was lost, or its node does not answer.
+pub(crate) fn why_all_is_missing(left_out: &[(ByteBuf, String)]) -> Option<&str> {
+    let whole = left_out.iter().find(|(path, _)| path.is_empty());
+    whole.map(|(_, why)| why.as_str())
 }
 
 /// The time that a file would get at this moment, in nanoseconds since 1970.

@@ -108,7 +108,7 @@ pub(crate) enum Presence {
 }
 
 impl NodeStatus {
-    fn presence(self) -> Presence {
+    pub(crate) fn presence(self) -> Presence {
         match self {
             Self::Expelled => Presence::Gone,
             _ if self.is_alive() => Presence::Up,

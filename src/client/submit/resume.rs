@@ -3,6 +3,7 @@
 //! Results that have not arrived are downloaded first if they are small. Large results go from node
 //! to node, whether or not this machine has them.
 
+mod catching_up;
 mod unarrived;
 
 use std::collections::BTreeSet;
@@ -13,7 +14,7 @@ use super::Sender;
 use crate::api::client::ClientError;
 use crate::api::{Code, JobStatus, JobView, Results, Submit};
 use crate::client::Error;
-use crate::client::index_of;
+use crate::client::indexes::{follow_rename, index_of};
 use crate::client::progress::{Notice, Progress};
 use crate::client::project::upload::Sent;
 use crate::client::results::lending::Lending;
@@ -22,6 +23,7 @@ use crate::client::start_files::StartFiles;
 use crate::client::task_files::{Refused, TaskFiles};
 use crate::content::checkpoint::{LARGE_FILE, LENT_FILE_MIN};
 use crate::content::index::{IndexedJob, ResultIndex};
+use crate::content::ranks::why_all_is_missing;
 use crate::content::{Destination, Difference, Listing, Selection};
 use crate::model::compat::features::Release;
 use crate::model::files::Entry;
@@ -99,6 +101,7 @@ impl Resumed {
         let Some(results) = start.results() else {
             return Ok(Self::default());
         };
+        follow_rename(&results.root);
         let index = index_of(&results.root);
         let mut resumed = Self { index: Some(index.clone()), ..Self::default() };
         resumed.is_fresh = start.earlier().is_some_and(|earlier| earlier.bytes_max.is_none());
@@ -108,13 +111,27 @@ impl Resumed {
 
         let selection = Selection::new(&results.wanted.patterns).map_err(std::io::Error::other)?;
         let search = Search { user, start, root: results.root.clone(), index, selection };
+        let open = Box::pin(search.open_jobs()).await?;
+        Box::pin(search.catch_up(&open)).await?;
         let mut lenders = Vec::new();
-        for job in Box::pin(search.open_jobs()).await?.iter().rev() {
+        for job in open.iter().rev() {
             lenders.extend(Box::pin(search.download_or_borrow(job)).await?);
         }
         Box::pin(search.borrow_arrived(&mut resumed.lending)).await?;
-        for lender in lenders {
-            search.borrow_missing(&lender, &mut resumed).await?;
+        let mut needed = Vec::new();
+        for lender in &lenders {
+            if search.borrow_missing(lender, &mut resumed).await? {
+                needed.push(lender);
+            }
+        }
+
+        if let Some((last, earlier)) = needed.split_last().filter(|_| !user.quiet) {
+            let more = if earlier.is_empty() { "" } else { ", and with those of earlier jobs" };
+            user.progress.message(&format!(
+                "the job starts with the results of job {} from {}{more}",
+                last.id,
+                nodes_of(&last.job)
+            ));
         }
         Ok(resumed)
     }
@@ -168,13 +185,16 @@ impl Search<'_> {
         jobs.collect()
     }
 
-    /// `None` if the job has not ended, or is unknown to this daemon.
-    async fn ended(&self, id: &str) -> Result<Option<JobView>, Error> {
+    /// `None` if the job is unknown to this daemon.
+    async fn job(&self, id: &str) -> Result<Option<JobView>, Error> {
         match self.user.client.until_answered(async |client| client.job(id).await).await {
-            Ok(job) => Ok(Some(job).filter(|job| job.state.is_ended())),
             Err(ClientError::Api(error)) if error.is(Code::NoSuchJob) => Ok(None),
-            Err(error) => Err(error.into()),
+            job => Ok(Some(job?)),
         }
+    }
+
+    async fn ended(&self, id: &str) -> Result<Option<JobView>, Error> {
+        Ok(self.job(id).await?.filter(|job| job.state.is_ended()))
     }
 
     async fn list(
@@ -209,10 +229,10 @@ impl Search<'_> {
             && self.user.client.has_only(Release::V0_4).await?)
     }
 
-    /// Borrows the results that a download would bring.
-    async fn borrow_missing(&self, lender: &Lender, resumed: &mut Resumed) -> Result<(), Error> {
+    /// Borrows the results that a download would bring. Returns whether there are any.
+    async fn borrow_missing(&self, lender: &Lender, resumed: &mut Resumed) -> Result<bool, Error> {
         let Resumed { lending, continues, .. } = resumed;
-        let Sender { progress, quiet, .. } = self.user;
+        let progress = self.user.progress;
         let Difference { mut missing, deleted, conflict, unsent } = lender.difference().await?;
         let conflict = if lender.is_fresh { conflict.or(unsent) } else { conflict };
         missing.retain(|entry| self.selection.has(&entry.path));
@@ -239,16 +259,13 @@ impl Search<'_> {
                 ));
             }
         }
-        if !quiet && !missing.is_empty() {
-            let nodes = nodes_of(&lender.job);
-            let job = lender.id;
-            progress.message(&format!("the job starts with the results of job {job} from {nodes}"));
-        }
 
         let deleted = deleted.into_iter().filter(|path| self.selection.has(path));
         lending.sources.extend(deleted.map(|path| (path, None)));
         lender.lend(&missing, lending);
-        lender.blocking(move |destination, _| destination.note_outdated(&missing)).await
+        let has_lent = !missing.is_empty();
+        lender.blocking(move |destination, _| destination.note_outdated(&missing)).await?;
+        Ok(has_lent)
     }
 
     /// Borrows the large results that are here unchanged. If that fails, they are uploaded.
@@ -312,7 +329,7 @@ impl Search<'_> {
 impl Lender {
     /// Whether a task of the job was lost or does not answer. Its nodes then lend nothing.
     fn lacks_part(&self) -> bool {
-        self.listing.left_out.iter().any(|(path, _)| path.is_empty())
+        why_all_is_missing(&self.listing.left_out).is_some()
     }
 
     async fn difference(&self) -> Result<Difference, Error> {

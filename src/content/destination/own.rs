@@ -222,7 +222,10 @@ impl Destination {
         let found = statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
         match FileType::from_raw_mode(found.st_mode) {
             FileType::Directory if manifest.has_folder(path) => {}
-            FileType::Directory => unlinkat(&folder, name, AtFlags::REMOVEDIR)?,
+            FileType::Directory => {
+                self.remove_all_begun(&self.folder(path, false)?);
+                unlinkat(&folder, name, AtFlags::REMOVEDIR)?;
+            }
             // It leads to the disk that the user has chosen for the results.
             FileType::Symlink if self.selection.names(path) => {}
             _ if self.protection(path, &found).is_some() => {}

@@ -92,15 +92,29 @@ impl Destination {
         paths.retain(|path| {
             let (above, name) = split(path);
             let Ok(folder) = self.folder(above, false) else { return false };
-            if let Some(_locked) = self.lock_begun(&folder, name, Duration::ZERO) {
-                best_effort::unlink(&folder, name);
-            }
+            self.remove_unless_locked(&folder, name);
             if !manifest.has_folder(above) {
                 self.remove_if_empty_step(above);
             }
             exists(&folder, name)
         });
         self.state.lock().begun.extend(paths);
+    }
+
+    /// Removes the beginnings in a folder that the job has deleted.
+    pub(super) fn remove_all_begun(&self, folder: &OwnedFd) {
+        for entry in Dir::read_from(folder).into_iter().flatten().flatten() {
+            let name = entry.file_name().to_bytes();
+            if name.starts_with(BEGUN[0]) {
+                self.remove_unless_locked(folder, name);
+            }
+        }
+    }
+
+    fn remove_unless_locked(&self, folder: &OwnedFd, name: &[u8]) {
+        if let Some(_locked) = self.lock_begun(folder, name, Duration::ZERO) {
+            best_effort::unlink(folder, name);
+        }
     }
 
     /// Removes what killed deliveries have left, before the first file of this one is written here.

@@ -53,7 +53,8 @@ pub(super) fn combine(parts: &[Part], phase: JobPhase, selection: &Selection) ->
             folder_of(path).is_some_and(|folder| verdicts.contains_key(folder))
                 || lacks_part && !verdicts.is_empty() && is_pointer(path)
         };
-        (*is_written || !is_outdated) && !is_withheld
+        // A folder gets a new time when a lent file arrives in it, so that time means nothing.
+        (*is_written && *kind != Kind::Folder || !is_outdated) && !is_withheld
     });
 
     let why = if phase == JobPhase::Running { Omission::BEING_WRITTEN } else { INCOMPLETE };

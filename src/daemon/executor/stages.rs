@@ -131,7 +131,8 @@ impl Executor {
         let Some(local) = self.find(task).await? else { return unknown() };
         let keeping = local.keeping();
         let ended = local.progress.borrow().ended.clone().map(|(how, _)| how);
-        if ended.is_none() || !allows(keeping.job.unwrap_or(task.job), &keeping.user) {
+        let job = keeping.job.unwrap_or(task.job);
+        if ended.is_none() || !allows(job, &keeping.user) {
             return unknown();
         }
         if let Some(why) = local.removed().map(str::to_owned).or(keeping.files_removed) {
@@ -139,7 +140,9 @@ impl Executor {
         }
         let folder = self.launcher.files.started_in(task, None).await?;
         let project = folder.as_ref().map_or(&[][..], |it| &it.top.seen_at);
-        if !project.is_empty() && project != inputs.root.as_bytes() {
+        // The submitter has chosen the lent files for its project, which it may have renamed.
+        let is_lent = inputs.lent.iter().any(|lent| lent.job == job);
+        if !is_lent && !project.is_empty() && project != inputs.root.as_bytes() {
             let project = printable_bytes(project);
             return Ok(Err(format!("its project is {project}; give both jobs the same --project")));
         }

@@ -189,6 +189,16 @@ impl Deliveries {
         }
     }
 
+    fn retry_all_of(&self, uid: u32) {
+        let is_late = |delivery: &Delivery| matches!(delivery.state, DeliveryState::Late(_));
+        for delivery in self.0.known.lock().values_mut() {
+            if delivery.uid == uid && is_late(delivery) {
+                delivery.state = DeliveryState::Coming;
+            }
+        }
+        self.0.changed.notify_waiters();
+    }
+
     /// Waits for [`Self::retry`].
     async fn retried(&self, job: JobId) {
         loop {
@@ -267,6 +277,10 @@ impl Deliveries {
             let (is_final, is_late) = (state.is_final(), matches!(state, DeliveryState::Late(_)));
             tracing::debug!(%job, ?state, "results of a detached job");
             self.set(job, state);
+            if is_final && !pipeline.shared.is_empty() {
+                // The results of other jobs may have waited for its shared paths.
+                self.retry_all_of(uid);
+            }
             self.0.inbox.tell(Request::Changed).await;
             if is_final {
                 return;

@@ -18,7 +18,7 @@ use crate::model::backoff::Backoff;
 use crate::model::id::JobId;
 use crate::model::results::{Delivery, DeliveryState, Results};
 use crate::model::time::Duration;
-use crate::runtime::to_pid;
+use crate::runtime::is_running;
 use crate::spawn;
 use crate::store::atomic_file;
 
@@ -131,7 +131,7 @@ impl Followers {
 /// Whether a process is the follower of a job. Without `/proc`, any process of this user counts.
 fn follows(pid: u32, job: JobId) -> bool {
     if !Path::new("/proc/self").exists() {
-        return to_pid(pid).is_some_and(|pid| rustix::process::test_kill_process(pid).is_ok());
+        return is_running(pid);
     }
     let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     line.split(|byte| *byte == 0).any(|word| word == job.to_string().as_bytes())

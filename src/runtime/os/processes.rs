@@ -365,6 +365,33 @@ impl Stat {
     }
 }
 
+/// Whether a process of this user runs. Without `/proc`, a zombie counts as running.
+pub(crate) fn is_running(pid: u32) -> bool {
+    to_pid(pid).is_some_and(|pid| rustix::process::test_kill_process(pid).is_ok())
+        && Stat::of(pid).is_none_or(|found| found.lives)
+}
+
 pub(crate) fn to_pid(pid: u32) -> Option<Pid> {
     Pid::from_raw(i32::try_from(pid).ok()?)
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::process::Command;
+
+    use rustix::process::{WaitId, WaitIdOptions, waitid};
+
+    use super::{is_running, to_pid};
+
+    #[test]
+    fn a_process_that_nobody_has_waited_for_does_not_run() {
+        let mut child = Command::new("sleep").arg("1000").spawn().unwrap();
+        assert!(is_running(child.id()));
+
+        child.kill().unwrap();
+        let id = WaitId::Pid(to_pid(child.id()).unwrap());
+        waitid(id, WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).unwrap();
+        assert!(!is_running(child.id()));
+        child.wait().unwrap();
+    }
 }

@@ -211,3 +211,53 @@ async fn a_full_laptop_keeps_its_checkpoint_and_the_next_job_gets_the_new_one() 
     drop(disk);
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_renamed_project_resumes_from_results_that_have_not_arrived() {
+    let desk = interrupted(LARGE).await;
+    let next = format!("mv ../project ../renamed; cd ../renamed; {RUN} sh train.sh 10");
+    assert_eq!(desk.run(&next).await, "latest step-2\nstarted\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_job_names_a_checkpoint_that_was_removed_before_it_arrived() {
+    let desk = interrupted(10).await;
+    desk.run("gpuvine clean --yes first").await;
+    has(&desk.run(&format!("{RUN} true")).await, "not all arrived, and its node has removed them");
+    assert_eq!(desk.run(&format!("{RUN} true")).await, "");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_machine_that_has_just_started_resumes_from_a_job_that_has_ended_meanwhile() {
+    let mut desk = Desk::with_desktop(&TRAIN).await;
+    desk.run(
+        "sh train.sh 10; gpuvine submit -J first --out runs sh train.sh 10 go
+        until gpuvine exec first -- true; do sleep 0.1; done",
+    )
+    .await;
+    desk.mesh.nodes[2].kill().await.unwrap();
+    desk.run(&desk.on_desktop("gpuvine cp train.sh first:go; gpuvine wait -q first")).await;
+
+    desk.mesh.nodes[2].start(None).await.unwrap();
+    assert_eq!(desk.run(&format!("{RUN} cat runs/latest")).await, "2\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn the_beginning_of_a_download_goes_with_its_checkpoint() {
+    let desk = Desk::new(&TRAIN).await;
+    desk.run(
+        "sh train.sh 10; gpuvine submit -H -J a --out runs sh train.sh 10
+        touch runs/step-1/.gpuvine-begun-0123456789abcdef01234567.part
+        gpuvine release a; gpuvine wait a",
+    )
+    .await;
+    assert_eq!(desk.run("ls runs").await, "latest\nstep-2\n");
+    desk.mesh.stop().await.unwrap();
+}

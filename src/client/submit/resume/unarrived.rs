@@ -3,10 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use rustix::process::{Pid, test_kill_process};
-
 use super::{JOBS_MAX, LISTED_BYTES_MAX, Lender, Search, bytes_of, not_here, out_paths};
-use crate::api::client::{ClientError, Presence};
+use crate::api::client::Presence;
 use crate::api::{Code, DeliveryState, JobStatus, JobView};
 use crate::client::Error;
 use crate::client::progress::{TRY_AGAIN, size};
@@ -20,15 +18,18 @@ use crate::model::compat::sentences::Sentence;
 use crate::model::files::is_in_or_at;
 use crate::model::text::printable;
 use crate::model::time::Duration;
+use crate::runtime::is_running;
 
 /// A download that is under way gets so long to finish. A short one then needs no other node.
 const FINISHED_WITHIN: Duration = Duration::from_secs(2);
 
 /// How long a machine that has just woken up may take to find a node.
-const FOUND_WITHIN: Duration = Duration::from_secs(10);
+pub(super) const FOUND_WITHIN: Duration = Duration::from_secs(10);
 
 /// How long the download of another `gpuvine run` is waited for. That command may be suspended.
 const ATTACHED_WITHIN: Duration = Duration::from_mins(1);
+
+const REMOVED: &str = "they have not all arrived, and its node has removed them";
 
 impl Search<'_> {
     /// The jobs whose results may be only on their nodes, the latest first.
@@ -87,7 +88,13 @@ impl Search<'_> {
         let Some(job) = notice.during(|| what.clone(), self.unarrived(indexed)).await? else {
             return Ok(None);
         };
-        let lender = match notice.during(|| what, self.list(indexed, job.clone())).await {
+        let listed = tokio::select! {
+            listed = notice.during(|| what, self.list(indexed, job.clone())) => listed,
+            () = self.until_away(&job) => {
+                return self.do_without(&job, &not_up(&job)).map(|()| None);
+            }
+        };
+        let lender = match listed {
             Ok(Ok(lender)) => lender,
             Ok(Err(Refused(why))) => return self.on_refusal(&job, &why).map(|()| None),
             Err(error) if error.error.is(Code::NoFiles) => return Ok(None),
@@ -125,11 +132,7 @@ impl Search<'_> {
         let client = self.user.client;
         let asked = clock::now();
         loop {
-            let job =
-                match client.until_answered(async |client| client.job(&indexed.id).await).await {
-                    Err(ClientError::Api(error)) if error.is(Code::NoSuchJob) => return Ok(None),
-                    job => job?,
-                };
+            let Some(job) = self.job(&indexed.id).await? else { return Ok(None) };
             let waited = clock::now().since(asked);
 
             let obstacle = if !job.state.is_ended() {
@@ -144,6 +147,9 @@ impl Search<'_> {
             } else if self.is_settled(&job).await? {
                 self.index.give_up(&job.id);
                 return Ok(None);
+            } else if job.files_removed.is_some() {
+                self.give_up(&job, REMOVED);
+                return Ok(None);
             } else if client.is_any_node_away(&job).await || !self.is_node_up(&job).await? {
                 // This machine has had the results of a lost job until its node went off.
                 if job.state == JobStatus::Lost && !has_rebooted(indexed) {
@@ -156,10 +162,7 @@ impl Search<'_> {
                     self.index.give_up(&job.id);
                     return Ok(None);
                 }
-                match job.gang {
-                    Some(_) => format!("one of {} is not up", nodes_of(&job)),
-                    None => format!("{} is not up", nodes_of(&job)),
-                }
+                not_up(&job)
             } else if !is_downloading(indexed, &job)
                 || waited >= ATTACHED_WITHIN && indexed.downloader.is_some()
                 || waited >= FINISHED_WITHIN && self.may_borrow().await?
@@ -177,6 +180,17 @@ impl Search<'_> {
         }
     }
 
+    /// Returns when a node of a job has been away for longer than the restart of a daemon takes.
+    async fn until_away(&self, job: &JobView) {
+        let mut last_seen = clock::now();
+        while clock::now().since(last_seen) < FOUND_WITHIN {
+            tokio::time::sleep(TRY_AGAIN).await;
+            if !self.user.client.is_any_node_away(job).await {
+                last_seen = clock::now();
+            }
+        }
+    }
+
     /// Whether an ended job has no results that could still come.
     async fn is_settled(&self, job: &JobView) -> Result<bool, Error> {
         let Some(node) = &job.node else { return Ok(true) };
@@ -186,7 +200,6 @@ impl Search<'_> {
             state => state.as_ref().is_some_and(DeliveryState::is_final),
         };
         Ok(is_delivered
-            || job.files_removed.is_some()
             || self.index.has_arrived(&job.id) == Some(true)
             || self.user.client.presence(node).await? == Some(Presence::Gone))
     }
@@ -199,20 +212,21 @@ impl Search<'_> {
 
     /// Lets the new job start only if neither waiting nor `pull` could bring the results.
     fn on_refusal(&self, job: &JobView, why: &str) -> Result<(), Error> {
-        let warn = |why: &str| {
-            let warning = format!("the job starts without the results of job {}: {why}", job.id);
-            self.user.progress.message(&warning);
-        };
         match Sentence::of(why) {
-            Some(Sentence::FilesRemoved) => {}
-            Some(Sentence::NoRecord) => warn(&printable(why)),
+            Some(Sentence::FilesRemoved) => self.give_up(job, REMOVED),
+            Some(Sentence::NoRecord) => self.give_up(job, &printable(why)),
             Some(Sentence::TooLarge) => {
-                warn(&format!("they have more than {}", size(LISTED_BYTES_MAX)));
+                self.give_up(job, &format!("they have more than {}", size(LISTED_BYTES_MAX)));
             }
             _ => return self.do_without(job, &printable(why)),
         }
-        self.index.give_up(&job.id);
         Ok(())
+    }
+
+    fn give_up(&self, job: &JobView, why: &str) {
+        let warning = format!("the job starts without the results of job {}: {why}", job.id);
+        self.user.progress.message(&warning);
+        self.index.give_up(&job.id);
     }
 
     /// Refuses the new job, unless its user chooses the older files.
@@ -242,6 +256,13 @@ impl Search<'_> {
     }
 }
 
+fn not_up(job: &JobView) -> String {
+    match job.gang {
+        Some(_) => format!("one of {} is not up", nodes_of(job)),
+        None => format!("{} is not up", nodes_of(job)),
+    }
+}
+
 /// Whether the job is attached, and this machine has started again since its submission.
 fn has_rebooted(indexed: &IndexedJob) -> bool {
     indexed.downloader.as_ref().is_some_and(|(boot, _)| *boot != clock::boot())
@@ -252,6 +273,5 @@ fn is_downloading(indexed: &IndexedJob, job: &JobView) -> bool {
     let Some((_, process)) = &indexed.downloader else {
         return job.results == Some(DeliveryState::Coming);
     };
-    let pid = i32::try_from(*process).ok().and_then(Pid::from_raw);
-    !has_rebooted(indexed) && pid.is_some_and(|pid| test_kill_process(pid).is_ok())
+    !has_rebooted(indexed) && is_running(*process)
 }

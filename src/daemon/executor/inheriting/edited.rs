@@ -56,13 +56,24 @@ impl Inheriting<'_> {
 }
 
 /// The submitted file with this path, if its user has changed its content after the end of a stage.
+/// A folder counts as changed if one of its files does.
 pub(super) fn edited<'a>(
     given: &'a Manifest,
     unedited: &BTreeSet<ByteBuf>,
     stage: &Stage,
     path: &[u8],
 ) -> Option<&'a Entry> {
-    given.find(path).filter(|own| is_after_end(own, stage) && !unedited.contains(&own.path))
+    let is_edited = |own: &Entry| is_after_end(own, stage) && !unedited.contains(&own.path);
+    let own = given.find(path)?;
+    if own.kind != Kind::Folder {
+        return is_edited(own).then_some(own);
+    }
+
+    let prefix = [path, b"/"].concat();
+    let first = given.entries.partition_point(|entry| entry.path.as_slice() < prefix.as_slice());
+    let mut inside =
+        given.entries[first..].iter().take_while(|entry| entry.path.starts_with(&prefix));
+    inside.any(is_edited).then_some(own)
 }
 
 fn is_after_end(own: &Entry, stage: &Stage) -> bool {

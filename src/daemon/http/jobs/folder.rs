@@ -73,6 +73,8 @@ async fn serve_all(
     let served = match while_wanted(&mut client.0, listed).await?? {
         Ok(joined) => joined.serve(selection, &mut client).await,
         Err(FetchError::Refused(why)) => Ok(client.1.message(&FromFolder::Refused { why }).await?),
+        // The client takes that for a lost connection, and asks again.
+        Err(error @ FetchError::Stream(_)) => Err(error),
         Err(error) => {
             let why = format!("not all nodes of the job answer: {error}");
             Ok(client.1.message(&FromFolder::Refused { why }).await?)

@@ -1,0 +1,52 @@
+//! Finds the index of a project's results. An index is named after the path of its project.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
+use std::path::{Path, PathBuf};
+
+use super::state_home;
+use crate::best_effort;
+use crate::content::hash;
+use crate::content::index::ResultIndex;
+
+/// The index of the project in this folder.
+pub(crate) fn index_of(root: &Path) -> ResultIndex {
+    ResultIndex::at(path_for(root.as_os_str().as_bytes()))
+}
+
+/// Gives a project that was renamed the index that it had under its old path.
+///
+/// A link beside the indexes has the last path of each project. The link is named after the inode
+/// of the project's folder and its time of birth, because a new folder may get an old inode.
+pub(super) fn follow_rename(root: &Path) {
+    let Ok(folder) = root.metadata() else { return };
+    let Ok(birth) = folder.created() else { return };
+    let link = path_for(format!("{} {birth:?}", folder.ino()).as_bytes());
+
+    if let Ok(old_root) = fs::read_link(&link) {
+        if old_root == root {
+            return;
+        }
+        let [old, new] = [old_root.as_path(), root].map(index_of);
+        if !old_root.exists() && !new.path().exists() {
+            best_effort::rename(old.path(), new.path());
+        }
+        best_effort::remove_file(&link);
+    }
+    best_effort::log("create", &link, create_link(&link, root));
+}
+
+fn create_link(link: &Path, root: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(folder())?;
+    symlink(root, link)
+}
+
+fn folder() -> PathBuf {
+    state_home().join("gpuvine-results")
+}
+
+fn path_for(key: &[u8]) -> PathBuf {
+    folder().join(&hash(key).to_string()[..32])
+}
