@@ -174,7 +174,9 @@ def places_given_up(claim):
     jobs = [job for job in predecessors(claim) if job.id in claim.words.string]
     if jobs and all(is_out_of_reach(claim, job) for job in jobs):
         return places_of(jobs) or True
-    return set()
+    # The warning about any other job must be true, but it excuses no read.
+    others = [job for job in claim.earlier_jobs if job.id and job.id in claim.words.string]
+    return any(job.disturbances["clean"] or is_out_of_reach(claim, job) for job in others)
 
 
 def places_of_service_elsewhere(claim):
@@ -314,6 +316,7 @@ def folder_has_stayed_elsewhere(claim):
     return any(
         version.writer.machine != claim.job.machine
         or not version.comes_home
+        or version.writer.is_fresh
         or places_in(unit) & claim.lab.left_out_by_rules(version.writer)
         for version in folders
     )

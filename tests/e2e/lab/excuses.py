@@ -84,7 +84,9 @@ TABLE = {
         WARNING, rf"the job gets {PLACES} as it is here, but your jobs", causes.places_were_shared
     ),
     "newer version beside": Excuse(
-        WARNING, r"has written a newer version; .* mv -- (?P<path>\S+) ", causes.path_exists
+        WARNING,
+        r"(has written a newer version; .* mv --|an earlier job has left) (?P<path>\S+) ",
+        causes.path_exists,
     ),
     "deleted result": Excuse(
         WARNING,
@@ -213,6 +215,9 @@ TABLE = {
         CALL, rf"job {OTHER} .*has not ended yet|held", causes.service_is_blocked
     ),
     "service was rejected": Excuse(CALL, "no service|no_such_service", causes.follows_other_jobs),
+    "data of a service was removed": Excuse(
+        CALL, r"has removed the shared (?P<places>\S+);", causes.shared_path_was_given_up
+    ),
     "service beside a flood": Excuse(CALL, "disk|no storage space", causes.any_job_has_flooded),
     "vacated": Excuse(TENANT, "^cancelled|stopped or replaced", lambda claim: claim.job.is_vacated),
     "missing directory": Excuse(

@@ -14,6 +14,7 @@ NOTICES = (
     "the job waits for the jobs that write ",
     "waiting for the nodes that store the job",
     "copying the files to another node",
+    "asking whether earlier jobs have ended",
     r"getting the results of job \w+$",
     r"the results of job \w+ came first: ",
     "getting the shared files of earlier jobs",

@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import re
 
 import excuses
 import options
@@ -106,6 +107,9 @@ def call_until_answered(lab, step):
         nonlocal answer
         port = port_of(lab, step.machine)
         answer = store_row(lab, step, port) if port else lab.connections[step.machine].stderr
+        if re.search(r"\b0 of \d+ matching GPUs free", answer):
+            # Jobs that wait at their gates have all GPUs.
+            waiting.unblock(lab, [job for job in lab.jobs.values() if not job.is_held])
         is_answered = any(answer == version.name for version in versions)
         return is_answered or any(
             excuses.find(lab, excuses.CALL, version, answer) for version in versions
