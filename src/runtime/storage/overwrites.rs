@@ -92,7 +92,7 @@ impl Overwrites {
 
             match changes.of(&visited.path, &found) {
                 Change::Unchanged | Change::Written if is_folder(&found) => {
-                    _ = walk.enter(&visited)?
+                    walk.enter(&visited)?;
                 }
                 Change::Written if !is_known => changed.push((visited.path, stamp)),
                 _ => {}

@@ -91,7 +91,12 @@ async fn an_array_may_have_more_results_than_its_home_remembers_tasks() {
     let desk = Desk::new(&[("runs/0", "")]).await;
     let submit =
         "gpuvine submit -J a --array 1-2500 --out runs sh -c ': >runs/$SLURM_ARRAY_TASK_ID'";
-    desk.run(&format!("{submit}; gpuvine wait a")).await;
+    desk.run(submit).await;
+
+    // On a busy machine, the elements take longer than one command may.
+    let client = desk.mesh.nodes[2].client();
+    while !client.wait("a").await.unwrap().state.is_ended() {}
+    desk.run("gpuvine wait a").await;
     assert_eq!(desk.run("ls runs | wc -l").await, "2501\n");
     desk.mesh.stop().await.unwrap();
 }

@@ -91,12 +91,19 @@ async fn no_shard_is_replaced_while_the_node_of_another_is_off() {
 #[deadline::test]
 #[ignore = "slow"]
 async fn a_lent_checkpoint_that_the_first_node_deletes_leaves_no_folder() {
-    let save = "mkdir -p ck/step-$1; head -c 5000000 /dev/urandom >ck/step-$1/shard-$NODE_RANK
-        test $NODE_RANK = 1 || rm -rf ck/step-$(($1 - 1))";
+    let save = "mkdir -p ck/step-$1; echo $1 >ck/step-$1/state-$NODE_RANK
+        if [ $NODE_RANK = 0 ]; then
+            head -c 9000000 /dev/urandom >ck/step-$1/model; rm -rf ck/step-$(($1 - 1))
+            until [ -e ${2:-.} ]; do sleep 0.1; done
+        fi";
     let desk = Desk::new(&[("save.sh", save)]).await;
     desk.run(&format!("gpuvine run {OPTIONS} sh save.sh 1")).await;
 
-    desk.run(&format!("gpuvine submit -J a {OPTIONS} sh save.sh 2; gpuvine wait a")).await;
+    desk.run(&format!(
+        "gpuvine submit -J a {OPTIONS} sh save.sh 2 go
+        while [ -e ck/step-1/model ]; do sleep 0.1; done; gpuvine cp code a:go; gpuvine wait a"
+    ))
+    .await;
     assert_eq!(desk.run("ls ck").await, "step-2\n");
     desk.mesh.stop().await.unwrap();
 }
