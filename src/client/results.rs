@@ -329,7 +329,7 @@ impl Arriving {
 
 /// Why the part of a node is missing among the results of a job on several nodes, if it is.
 pub(crate) fn missing_part(has_ranks: bool, left_out: &LeftOut) -> Option<&str> {
-    why_all_is_missing(left_out).filter(|_| has_ranks)
+    if has_ranks { why_all_is_missing(left_out) } else { None }
 }
 
 /// The names of the nodes that have the results of a job.

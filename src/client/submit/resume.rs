@@ -125,7 +125,9 @@ impl Resumed {
             }
         }
 
-        if let Some((last, earlier)) = needed.split_last().filter(|_| !user.quiet) {
+        if let Some((last, earlier)) = needed.split_last()
+            && !user.quiet
+        {
             let more = if earlier.is_empty() { "" } else { ", and with those of earlier jobs" };
             user.progress.message(&format!(
                 "the job starts with the results of job {} from {}{more}",

@@ -109,10 +109,10 @@ pub(crate) async fn carry_last(
     }
 
     // The elements of an array start again one by one, in other tasks.
-    let is_one_job = !matches!(outcome, Outcome::Batch { .. });
-    let FetchError::Disk(error) = last_error.filter(|_| is_one_job && !is_fault_of_node)? else {
+    if is_fault_of_node || matches!(outcome, Outcome::Batch { .. }) {
         return None;
-    };
+    }
+    let FetchError::Disk(error) = last_error? else { return None };
     inbox.tell(Request::NotCarried(now.first)).await;
     Some(error)
 }
