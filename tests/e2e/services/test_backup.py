@@ -80,7 +80,8 @@ def files(lab, folder="backup"):
 
 def refusal(process):
     assert process.wait() == 1 and not process.stdout, process
-    (line,) = process.stderr.splitlines()
+    *progress, line = process.stderr.splitlines()
+    assert all(told.startswith("gpuvine: getting the files of job ") for told in progress), process
     return line
 
 
