@@ -182,17 +182,12 @@ impl Deliveries {
 
     /// Tries a late delivery again at once, because its user has just pulled the results.
     pub(crate) fn retry(&self, job: JobId) {
-        let mut known = self.0.known.lock();
-        if let Some(Delivery { state: state @ DeliveryState::Late(_), .. }) = known.get_mut(&job) {
-            *state = DeliveryState::Coming;
-            self.0.changed.notify_waiters();
-        }
+        self.retry_where(|id, _| id == job);
     }
 
-    fn retry_all_of(&self, uid: u32) {
-        let is_late = |delivery: &Delivery| matches!(delivery.state, DeliveryState::Late(_));
-        for delivery in self.0.known.lock().values_mut() {
-            if delivery.uid == uid && is_late(delivery) {
+    fn retry_where(&self, is_meant: impl Fn(JobId, &Delivery) -> bool) {
+        for (job, delivery) in self.0.known.lock().iter_mut() {
+            if matches!(delivery.state, DeliveryState::Late(_)) && is_meant(*job, delivery) {
                 delivery.state = DeliveryState::Coming;
             }
         }
@@ -279,7 +274,7 @@ impl Deliveries {
             self.set(job, state);
             if is_final && !pipeline.shared.is_empty() {
                 // The results of other jobs may have waited for its shared paths.
-                self.retry_all_of(uid);
+                self.retry_where(|_, other| other.uid == uid);
             }
             self.0.inbox.tell(Request::Changed).await;
             if is_final {
