@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use super::state_home;
 use crate::best_effort;
@@ -22,8 +23,10 @@ pub(crate) fn index_of(root: &Path) -> ResultIndex {
 /// of the project's folder and its time of birth, because a new folder may get an old inode.
 pub(super) fn follow_rename(root: &Path) {
     let Ok(folder) = root.metadata() else { return };
-    let Ok(birth) = folder.created() else { return };
-    let link = path_for(format!("{} {birth:?}", folder.ino()).as_bytes());
+    let Ok(Ok(birth)) = folder.created().map(|time| time.duration_since(UNIX_EPOCH)) else {
+        return;
+    };
+    let link = path_for(format!("{} {}", folder.ino(), birth.as_nanos()).as_bytes());
 
     if let Ok(old_root) = fs::read_link(&link) {
         if old_root == root {
