@@ -33,6 +33,9 @@ use crate::runtime::{
 /// Bytes that are read at once.
 const PIECE: usize = 256 * 1024;
 
+/// A stored content with so many bytes is hashed by other threads while it is copied.
+const THREADED_MIN: u64 = 64 * 1024 * 1024;
+
 /// Longest tick of Linux's clock for files.
 const TICK_MAX_MS: u32 = 10;
 
@@ -262,8 +265,8 @@ impl Folders {
                 let mut options = File::options();
                 let new = options.write(true).create_new(true).mode(copied.1).open(&at)?;
                 let is_whole = match owner.inherited.open(copied.0) {
-                    Some(result) => copy_result(&result, &new)? == (copied.0, *size),
-                    None => self.copy_content(copied.0, &new, *size >= clone_min, buffer)?,
+                    Some(result) => copy_large(&result, &new)? == (copied.0, *size),
+                    None => self.copy_content((copied.0, *size), &new, clone_min, buffer)?,
                 };
                 if !is_whole {
                     let is_inherited = owner.inherited.changes.find(path).is_some();
@@ -283,31 +286,25 @@ impl Folders {
     /// Copies a content. Returns false if it is missing or damaged; it is missing then.
     fn copy_content(
         &self,
-        content: FileHash,
-        mut to: &File,
-        may_clone: bool,
+        (content, size): (FileHash, u64),
+        to: &File,
+        clone_min: u64,
         buffer: &mut [u8],
     ) -> io::Result<bool> {
         let path = self.content(content);
 
-        let mut from = match File::open(&path) {
+        let from = match File::open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             file => file?,
         };
-        let is_cloned = may_clone && clone(&from, to);
-        let mut hasher = blake3::Hasher::new();
-        loop {
-            let len = match from.read(buffer) {
-                Ok(0) => break,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                len => len?,
-            };
-            hasher.update(&buffer[..len]);
-            if !is_cloned {
-                to.write_all(&buffer[..len])?;
-            }
-        }
-        let is_whole = FileHash(hasher.finalize().into()) == content;
+        let found = if size >= clone_min && clone(&from, to) {
+            hash_start(&from, from.metadata()?.len(), |_| true)?.0
+        } else if size >= THREADED_MIN {
+            copy_large(&from, to)?.0
+        } else {
+            copy_small(&from, to, buffer)?
+        };
+        let is_whole = found == content;
         if !is_whole {
             tracing::warn!(%content, "a stored file is damaged");
             fs::remove_file(path)?;
@@ -316,9 +313,23 @@ impl Folders {
     }
 }
 
-/// Copies a large file of an ended task, and returns its hash and size. The kernel copies or clones
-/// it while other threads take the hash.
-fn copy_result(mut from: &File, mut to: &File) -> io::Result<(FileHash, u64)> {
+/// Copies a file through a buffer, and returns its hash.
+fn copy_small(mut from: &File, mut to: &File, buffer: &mut [u8]) -> io::Result<FileHash> {
+    let mut hasher = blake3::Hasher::new();
+    loop {
+        let len = match from.read(buffer) {
+            Ok(0) => return Ok(FileHash(hasher.finalize().into())),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            len => len?,
+        };
+        hasher.update(&buffer[..len]);
+        to.write_all(&buffer[..len])?;
+    }
+}
+
+/// Copies a file, and returns its hash and size. The kernel copies or clones it while other threads
+/// take the hash.
+fn copy_large(mut from: &File, mut to: &File) -> io::Result<(FileHash, u64)> {
     std::thread::scope(|scope| {
         let hashing = scope.spawn(move || hash_start(from, from.metadata()?.len(), |_| true));
         let size = io::copy(&mut from, &mut to)?;
