@@ -51,6 +51,12 @@ def after_step(*commands):
     return lambda claim: any(claim.job.disturbances[command] for command in commands)
 
 
+def daemon_has_ended_first(claim):
+    """After a power cut, the daemon cannot tell whether its attached job had started."""
+    steps = ["power-cut"] if claim.words["power"] else ["close", "restart"]
+    return after_step(*steps)(claim)
+
+
 def predecessors(claim):
     """The jobs of `--after`, and the earlier jobs that a shared path connects with the job."""
     shared = set(DATABASES).union(claim.job.shared, *(job.shared for job in claim.own_jobs))

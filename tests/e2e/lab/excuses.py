@@ -135,7 +135,9 @@ TABLE = {
     ),
     "client is gone": Excuse(ENDING, "^cancelled", after_step("close", "days")),
     "daemon restarted first": Excuse(
-        ENDING, "^rejected: this node's daemon was restarted before", after_step("close", "restart")
+        ENDING,
+        "^rejected: this node's daemon was restarted before|^lost: .*(?P<power>lost power) while",
+        causes.daemon_has_ended_first,
     ),
     "earlier job has failed": Excuse(
         ENDING, rf"^rejected: job {OTHER} .*had to succeed first", causes.predecessor_has_failed

@@ -96,6 +96,9 @@ def close(lab, step):
 def cut_power(lab, step, job):
     """The job goes on and saves while its laptop is off. Then the laptop boots."""
     is_running = lab.witnesses.have_all("waits", job) and not job.state
+    for attached in attached_jobs(lab, step.machine):
+        if not lab.witnesses.events("started", attached.name):
+            attached.disturb("power-cut")
     close(lab, step)
     lab.machines.change_boot(step.machine)
     lab.counts["power cuts"] += 1
