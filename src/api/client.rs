@@ -25,7 +25,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 
 pub(crate) use self::changes::{CANCELLED_MAX, Cancellation, JobIds};
-pub(crate) use self::disk::Presence;
+pub(crate) use self::disk::{FOUND_WITHIN, Presence};
 pub use self::explain::{Explained, ExplainedNode};
 pub(crate) use self::files::Delivery;
 pub(crate) use self::homes::keep_one_of_each;

@@ -5,9 +5,12 @@ use hyper::Method;
 use serde_json::Value;
 
 use super::{Attached, Client, ClientError, escape, lost};
-use crate::api::JobView;
-use crate::api::NodeStatus;
 use crate::api::disk::{Clean, Cleaned, Delivered, DiskItem, DiskQuery, Disks, OutputFollower};
+use crate::api::{JobView, NodeStatus, NodeView};
+use crate::model::time::Duration;
+
+/// How long a machine that has just woken up may take to find a node.
+pub(crate) const FOUND_WITHIN: Duration = Duration::from_secs(10);
 
 impl Client {
     pub(crate) async fn disks(&self, query: &DiskQuery) -> Result<Disks, ClientError> {
@@ -87,7 +90,19 @@ impl Client {
 
     /// `None` if the daemon has not heard of the node with this id.
     pub(crate) async fn presence(&self, node: &str) -> Result<Option<Presence>, ClientError> {
-        Ok(self.members().await?.iter().find(|it| it.id == node).map(|it| it.state.presence()))
+        let member = self.member(|member| member.id == node).await?;
+        Ok(member.map(|member| member.state.presence()))
+    }
+
+    /// Finds a member of the mesh. The controller is asked only about nodes that are not up.
+    pub(crate) async fn member(
+        &self,
+        is_meant: impl Fn(&NodeView) -> bool,
+    ) -> Result<Option<NodeView>, ClientError> {
+        match self.nodes().await?.into_iter().find(|node| node.state.is_alive() && is_meant(node)) {
+            None => Ok(self.members().await?.into_iter().find(is_meant)),
+            up => Ok(up),
+        }
     }
 
     /// Whether a node that may have output of an array is off.

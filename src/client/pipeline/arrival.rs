@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::paths::shown;
 use super::registry::{Record, Registry};
-use crate::api::client::{Client, Presence};
+use crate::api::client::{Client, FOUND_WITHIN, Presence};
 use crate::api::disk::Delivered;
 use crate::api::{Code, DeliveryState, JobStatus, JobView};
 use crate::client::Error;
@@ -21,10 +21,7 @@ use crate::model::compat::reasons::Omission;
 use crate::model::pipeline::Pipeline;
 use crate::model::results::pause_after;
 use crate::model::text::printable;
-use crate::model::time::{Duration, Instant};
-
-/// How long a machine that has just woken up may take to find a node.
-const FOUND_WITHIN: Duration = Duration::from_secs(10);
+use crate::model::time::Instant;
 
 /// Gets what is new in the shared paths of a job, and in those that it has started with.
 pub(crate) async fn shared_paths(

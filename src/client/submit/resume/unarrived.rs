@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::{JOBS_MAX, LISTED_BYTES_MAX, Lender, Search, bytes_of, not_here, out_paths};
-use crate::api::client::Presence;
+use crate::api::client::{FOUND_WITHIN, Presence};
 use crate::api::{Code, DeliveryState, JobStatus, JobView};
 use crate::client::Error;
 use crate::client::progress::{TRY_AGAIN, size};
@@ -20,11 +20,8 @@ use crate::model::text::printable;
 use crate::model::time::Duration;
 use crate::runtime::is_running;
 
-/// A download that is under way gets so long to finish. A short one then needs no other node.
+/// A small download that is under way gets so long to finish. The new job then needs no other node.
 const FINISHED_WITHIN: Duration = Duration::from_secs(2);
-
-/// How long a machine that has just woken up may take to find a node.
-pub(super) const FOUND_WITHIN: Duration = Duration::from_secs(10);
 
 /// How long the download of another `gpuvine run` is waited for. That command may be suspended.
 const ATTACHED_WITHIN: Duration = Duration::from_mins(1);
@@ -85,25 +82,35 @@ impl Search<'_> {
     ) -> Result<Option<Lender>, Error> {
         let what = format!("getting the results of job {}", indexed.id);
         let mut notice = self.notice();
-        let Some(job) = notice.during(|| what.clone(), self.unarrived(indexed)).await? else {
+        let Some(mut job) = notice.during(|| what.clone(), self.unarrived(indexed)).await? else {
             return Ok(None);
         };
         let listed = tokio::select! {
-            listed = notice.during(|| what, self.list(indexed, job.clone())) => listed,
+            listed = notice.during(|| what.clone(), self.list(indexed, job.clone())) => listed,
             () = self.until_away(&job) => {
-                return self.do_without(&job, &not_up(&job)).map(|()| None);
+                return self.do_without(&job.id, &not_up(&job)).map(|()| None);
             }
         };
+        let missing = match &listed {
+            Ok(Ok(lender)) if !lender.lacks_part() => lender.difference().await?.missing,
+            _ => Vec::new(),
+        };
+        let is_small = bytes_of(&missing) < LARGE_FILE;
+        if is_small && notice.during(|| what, self.arrives_soon(indexed, &mut job)).await? {
+            self.index.give_up(&job.id);
+            return Ok(None);
+        }
+
         let lender = match listed {
             Ok(Ok(lender)) => lender,
             Ok(Err(Refused(why))) => return self.on_refusal(&job, &why).map(|()| None),
             Err(error) if error.error.is(Code::NoFiles) => return Ok(None),
-            Err(error) => return self.do_without(&job, &error.error.message).map(|()| None),
+            Err(error) => return self.do_without(&job.id, &error.error.message).map(|()| None),
         };
         if lender.lacks_part() {
             let mut tasks = job.gang.iter().flat_map(|gang| &gang.tasks);
             if job.state != JobStatus::Lost && tasks.all(|task| task.state != JobStatus::Lost) {
-                return self.do_without(&job, "not all its nodes answer").map(|()| None);
+                return self.do_without(&job.id, "not all its nodes answer").map(|()| None);
             }
             // A lost task has left whole files, too.
             self.download(&lender).await?;
@@ -111,46 +118,39 @@ impl Search<'_> {
             return Ok(None);
         }
 
-        let missing = lender.difference().await?.missing;
         let may_borrow = self.may_borrow().await?;
         let is_abandoned = job.results.as_ref().is_none_or(DeliveryState::is_final)
             && !is_downloading(indexed, &job);
-        if is_abandoned && (bytes_of(&missing) < LARGE_FILE || !may_borrow) {
+        if is_abandoned && (is_small || !may_borrow) {
             match self.download(&lender).await {
                 Err(error) if may_borrow => tracing::debug!(?error, "cannot download results"),
                 done => return done.map(|()| None),
             }
         }
         if !may_borrow && missing.iter().any(|entry| self.selection.has(&entry.path)) {
-            return self.do_without(&job, "their download is not finished").map(|()| None);
+            return self.do_without(&job.id, "their download is not finished").map(|()| None);
         }
         Ok(may_borrow.then_some(lender))
     }
 
-    /// An ended job whose results have not arrived, also after a short wait for their download.
+    /// An ended job whose results have not arrived. If they cannot be borrowed, this waits for their
+    /// download.
     async fn unarrived(&self, indexed: &IndexedJob) -> Result<Option<JobView>, Error> {
-        let client = self.user.client;
         let asked = clock::now();
         loop {
-            let Some(job) = self.job(&indexed.id).await? else { return Ok(None) };
+            let Some(job) = self.ended(&indexed.id).await? else { return Ok(None) };
             let waited = clock::now().since(asked);
 
-            let obstacle = if !job.state.is_ended() {
-                // After a reboot, the daemon needs a moment to learn how an attached job has ended.
-                if job.state != JobStatus::Running
-                    || !has_rebooted(indexed)
-                    || waited >= FINISHED_WITHIN && self.is_node_up(&job).await?
-                {
-                    return Ok(None);
-                }
-                "its end is not known yet".to_owned()
-            } else if self.is_settled(&job).await? {
+            if self.is_settled(&job).await? {
                 self.index.give_up(&job.id);
                 return Ok(None);
-            } else if job.files_removed.is_some() {
+            }
+            if job.files_removed.is_some() {
                 self.give_up(&job, REMOVED);
                 return Ok(None);
-            } else if client.is_any_node_away(&job).await || !self.is_node_up(&job).await? {
+            }
+
+            if self.user.client.is_any_node_away(&job).await || !self.is_node_up(&job).await? {
                 // This machine has had the results of a lost job until its node went off.
                 if job.state == JobStatus::Lost && !has_rebooted(indexed) {
                     self.user.progress.message(&format!(
@@ -162,22 +162,33 @@ impl Search<'_> {
                     self.index.give_up(&job.id);
                     return Ok(None);
                 }
-                not_up(&job)
+                if waited >= FOUND_WITHIN {
+                    return self.do_without(&job.id, &not_up(&job)).map(|()| None);
+                }
             } else if !is_downloading(indexed, &job)
                 || waited >= ATTACHED_WITHIN && indexed.downloader.is_some()
-                || waited >= FINISHED_WITHIN && self.may_borrow().await?
+                || self.may_borrow().await?
             {
                 return Ok(Some(job));
-            } else {
-                tokio::time::sleep(TRY_AGAIN).await;
-                continue;
-            };
-
-            if waited >= FOUND_WITHIN {
-                return self.do_without(&job, &obstacle).map(|()| None);
             }
             tokio::time::sleep(TRY_AGAIN).await;
         }
+    }
+
+    /// Waits a moment for a download that is under way, and keeps the state of its job current.
+    /// Returns whether the results have arrived.
+    async fn arrives_soon(&self, indexed: &IndexedJob, job: &mut JobView) -> Result<bool, Error> {
+        let until = clock::now() + FINISHED_WITHIN;
+        while !self.is_settled(job).await? {
+            if !is_downloading(indexed, job) || clock::now() >= until {
+                return Ok(false);
+            }
+            tokio::time::sleep(TRY_AGAIN).await;
+            if let Some(current) = self.job(&job.id).await? {
+                *job = current;
+            }
+        }
+        Ok(true)
     }
 
     /// Returns when a node of a job has been away for longer than the restart of a daemon takes.
@@ -205,7 +216,7 @@ impl Search<'_> {
     }
 
     /// False also while this machine has not heard of the job's first node.
-    async fn is_node_up(&self, job: &JobView) -> Result<bool, Error> {
+    pub(super) async fn is_node_up(&self, job: &JobView) -> Result<bool, Error> {
         let node = job.node.as_deref().unwrap_or_default();
         Ok(self.user.client.presence(node).await? == Some(Presence::Up))
     }
@@ -218,7 +229,7 @@ impl Search<'_> {
             Some(Sentence::TooLarge) => {
                 self.give_up(job, &format!("they have more than {}", size(LISTED_BYTES_MAX)));
             }
-            _ => return self.do_without(job, &printable(why)),
+            _ => return self.do_without(&job.id, &printable(why)),
         }
         Ok(())
     }
@@ -230,13 +241,13 @@ impl Search<'_> {
     }
 
     /// Refuses the new job, unless its user chooses the older files.
-    fn do_without(&self, job: &JobView, why: &str) -> Result<(), Error> {
-        let refusal = not_here(&job.id, why);
+    pub(super) fn do_without(&self, job: &str, why: &str) -> Result<(), Error> {
+        let refusal = not_here(job, why);
         let question = format!("{}; start with the files that are here?", refusal.error.message);
         if !self.user.progress.can_ask() || !self.user.progress.confirm(&question)? {
             return Err(refusal.hint("to start with the files that are here, submit in a terminal"));
         }
-        self.index.give_up(&job.id);
+        self.index.give_up(job);
         Ok(())
     }
 
@@ -264,7 +275,7 @@ fn not_up(job: &JobView) -> String {
 }
 
 /// Whether the job is attached, and this machine has started again since its submission.
-fn has_rebooted(indexed: &IndexedJob) -> bool {
+pub(super) fn has_rebooted(indexed: &IndexedJob) -> bool {
     indexed.downloader.as_ref().is_some_and(|(boot, _)| *boot != clock::boot())
 }
 
