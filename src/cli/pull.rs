@@ -151,10 +151,13 @@ async fn own_files(text: &str, pull: &mut Pull<'_>) -> Result<bool, Failure> {
     if joined.is_some() {
         tasks.clear();
     }
-    // A silent node may have other elements, other shards, or a later attempt.
+    // A silent node may have other elements, other shards, or a later attempt. The results of a
+    // service are all in its shared paths.
     let is_alone = |(_, job): (_, JobView)| job.gang.is_none() && job.node.as_ref() == Some(node);
+    let has_only_shared = pull.service.is_some() && pull.has_shared && !pull.wants_all;
     let mut is_all = disks.silent.is_empty()
         || tasks.is_empty()
+        || has_only_shared
         || !first.is_batch && client.find(job).await.is_ok_and(is_alone);
     is_all &= joined.is_none_or(|got| got.is_all);
     for (node, _, task) in tasks {

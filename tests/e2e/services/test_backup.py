@@ -131,6 +131,17 @@ def test_a_backup_has_unchanged_files_and_loses_deleted_ones(lab):
     assert run("sorted(os.listdir('data'))") == "['given', 'new']"
 
 
+def test_the_backup_of_a_stopped_service_needs_only_its_own_node(lab):
+    serve(lab)("Path('data/index').write_text('1')")
+    lab.typed("ada", "services", "stop", "db").output()
+    lab.add("spare", "--gpus", "sim:1xA100-80G")
+    until("ada knows the node", lambda: "spare" in lab.typed("ada", "nodes").output(), PATIENCE)
+    lab.daemons["spare"].kill()
+
+    assert pull(lab).wait() == 0
+    assert files(lab) == {"data/index": b"1"}
+
+
 def test_a_refused_backup_leaves_the_one_before(lab):
     run = serve(lab)
     run("Path('data/index').write_text('1')")
