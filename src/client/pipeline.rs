@@ -16,7 +16,7 @@ pub(super) use self::paths::named;
 use self::registry::{Record, Registry};
 use self::stages::Stages;
 use super::Error;
-use super::progress::{Notice, Progress};
+use super::progress::{Notice, Progress, when_ready};
 use super::project::Project;
 use super::project::upload::Upload;
 use super::start_files::{Others, Wish};
@@ -246,13 +246,9 @@ impl Planner<'_> {
         if let Some(why) = unsuited(submit, wishes.len(), has_company) {
             return self.do_without(&wishes, &why);
         }
-        submit.details.pipeline = Some(Box::default());
-        let notice = Notice::new(progress, quiet);
-        let explained =
-            super::progress::when_ready(notice, async || client.explain(submit).await).await?;
-        submit.details.pipeline = None;
-        let fitting =
-            explained.command_line.details.pipeline.map(|it| it.nodes).unwrap_or_default();
+        let what = || "looking for a node for the shared paths".to_owned();
+        let mut notice = Notice::new(progress, quiet);
+        let fitting = notice.during(what, fitting_nodes(submit, self.upload)).await?;
         let used = joined.iter().flatten().map(|it| it.shared.node.to_string());
         // A laptop that has just woken up may not have seen the node that its user has named.
         let nodes = client.members().await?;
@@ -398,6 +394,21 @@ fn tell_removed(
         progress.message(&format!("the job starts without the results of job {jobs}: {why}"));
     }
     Ok(())
+}
+
+/// The ids of the nodes that could run a job, the best first.
+async fn fitting_nodes(submit: &Submit, upload: Upload<'_>) -> Result<Vec<String>, Error> {
+    let Upload { client, progress, quiet, .. } = upload;
+    let mut question = submit.clone();
+    question.details.pipeline = Some(Box::default());
+    loop {
+        let explain = async || client.explain(&question).await;
+        let explained = when_ready(Notice::new(progress, quiet), explain).await?;
+        let nodes = explained.command_line.details.pipeline.unwrap_or_default().nodes;
+        if !nodes.is_empty() || !client.waits_for_nodes().await? {
+            return Ok(nodes);
+        }
+    }
 }
 
 fn expelled(shared: &SharedPath) -> Error {

@@ -189,6 +189,16 @@ impl Client {
             .hint(format!("{owner} can offer a server to others with `gpuvine serve --allow`"))
     }
 
+    /// Waits a moment if the daemon has just started, because it may not know the other nodes yet.
+    /// Returns whether it has waited, so that a search is worth repeating.
+    pub(crate) async fn waits_for_nodes(&self) -> Result<bool, ClientError> {
+        let is_new = self.status().await?.uptime_secs < SETTLES_SECS;
+        if is_new {
+            tokio::time::sleep(SETTLES_PAUSE).await;
+        }
+        Ok(is_new)
+    }
+
     /// Whether a node has left the mesh. Its jobs may get another home.
     async fn has_one_left(&self) -> Result<bool, ClientError> {
         Ok(self.nodes().await?.iter().any(|node| node.state.has_left()))
@@ -241,11 +251,9 @@ impl Client {
         let answers = loop {
             let answers = self.ask_homes(async |home| home.job(text).await).await?;
             let is_found = !found.is_empty() || answers.as_ref().is_none_or(|all| !all.is_empty());
-            // A daemon that has just started does not know the other nodes yet.
-            if is_found || self.status().await?.uptime_secs >= SETTLES_SECS {
+            if is_found || !self.waits_for_nodes().await? {
                 break answers.unwrap_or_default();
             }
-            tokio::time::sleep(SETTLES_PAUSE).await;
         };
         let is_alone = answers.is_empty();
         for Answer { client, result, is_up } in answers {
