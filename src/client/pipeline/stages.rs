@@ -208,10 +208,13 @@ impl Stages {
         // A machine that is off cannot say that the id of a shared path is that of no job.
         let shared = self.known.values().flatten().flat_map(|known| &known.shared);
         let shared: BTreeSet<String> = shared.map(|path| path.id.to_string()).collect();
-        failures
-            .into_iter()
-            .find(|(id, _)| !shared.contains(id))
-            .map_or(Ok(()), |it| Err(it.1.into()))
+        let Some((id, error)) = failures.into_iter().find(|(id, _)| !shared.contains(id)) else {
+            return Ok(());
+        };
+        Err(Error::from(error).hint(format!(
+            "--after includes the results of the earlier job {id}; switch on the machine that has \
+             submitted that job, and try again"
+        )))
     }
 
     /// Leaves out the stages that their nodes have removed. Returns the jobs among these stages and
