@@ -134,6 +134,10 @@ def data_is_shared(claim):
 
 
 def waits_for_other_machine(claim):
+    """Only its own machine knows an attached job."""
+    if claim.words["other"]:
+        other = claim.other
+        return other and other.is_attached and not claim.lab.machines.is_on(other.machine)
     return any(job.machine != claim.job.machine for job in predecessors(claim))
 
 

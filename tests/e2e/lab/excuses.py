@@ -58,7 +58,9 @@ TABLE = {
         REFUSAL, rf"--after {OTHER}: cannot get its results", causes.results_were_given_up
     ),
     "--after on another machine": Excuse(
-        REFUSAL, "only detached jobs can wait", causes.waits_for_other_machine
+        REFUSAL,
+        rf"only detached jobs can wait|cannot find job `{OTHER}`: \w+ does not answer",
+        causes.waits_for_other_machine,
     ),
     "--time above the cap": Excuse(REFUSAL, "--time", causes.exceeds_time_cap),
     "no room for the record": Excuse(

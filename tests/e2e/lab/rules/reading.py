@@ -37,9 +37,18 @@ def may_have_happened(lab, read, version):
     return any(it["at"] < read["at"] for it in reads)
 
 
-def may_explain(job, version, found):
+def joined_places(lab, job):
+    """A job also shares those of its results that earlier jobs of its user share."""
+    earlier = [other for other in lab.jobs_of(job.user) if other.typed_at < job.typed_at]
+    return job.named & {place for other in earlier for place in other.may_share}
+
+
+def may_explain(lab, job, version, found):
     """Only a shared path or an interrupted writer can show a file in the middle of a change."""
-    if place_of(version.item) in job.may_share | version.writer.may_share:
+    shared = job.may_share | version.writer.may_share
+    if version.writer is job:
+        shared |= joined_places(lab, job)
+    if place_of(version.item) in shared:
         return True
     return without_mode(found) in (None, without_mode(version.value)) or bool(
         version.writer.disturbances
@@ -89,7 +98,7 @@ def check_read(lab, job, read):
             continue
 
         begun = [version for version in later if may_have_happened(lab, read, version)]
-        is_overtaken = any(may_explain(job, version, found) for version in begun)
+        is_overtaken = any(may_explain(lab, job, version, found) for version in begun)
         if allow(lab, "read beside a writer", is_overtaken):
             continue
         if not is_excused(lab, job, read, item, due):
