@@ -133,8 +133,8 @@ impl Search<'_> {
         Ok(may_borrow.then_some(lender))
     }
 
-    /// An ended job whose results have not arrived. If they cannot be borrowed, this waits for their
-    /// download.
+    /// An ended job whose results have not arrived. If they cannot be borrowed, this waits for
+    /// their download.
     async fn unarrived(&self, indexed: &IndexedJob) -> Result<Option<JobView>, Error> {
         let asked = clock::now();
         loop {
