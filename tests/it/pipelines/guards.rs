@@ -87,15 +87,18 @@ async fn the_index_of_git_has_its_checksum_after_an_edit() {
 
 #[deadline::test]
 #[ignore = "slow"]
-async fn an_array_may_have_more_results_than_its_home_remembers_tasks() {
+async fn an_array_with_results_may_have_thousands_of_elements() {
     let desk = Desk::new(&[("runs/0", "")]).await;
     let submit =
         "gpuvine submit -J a --array 1-2500 --out runs sh -c ': >runs/$SLURM_ARRAY_TASK_ID'";
     desk.run(submit).await;
 
-    // On a busy machine, the elements take longer than one command may.
+    // On a busy machine, the elements and their download take longer than one command may.
     let client = desk.mesh.nodes[2].client();
-    while !client.wait("a").await.unwrap().state.is_ended() {}
+    let mut seen = 0;
+    while !client.job("a").await.unwrap().results.is_some_and(|results| results.is_final()) {
+        seen = client.changes(seen).await.unwrap();
+    }
     desk.run("gpuvine wait a").await;
     assert_eq!(desk.run("ls runs | wc -l").await, "2501\n");
     desk.mesh.stop().await.unwrap();
