@@ -28,10 +28,17 @@ async fn misbehave(mesh: &Mesh, options: &str, script: &str, words: &str) -> Str
 
 /// Leaves less than the margin of alpha's disk free, but enough to start a job.
 fn nearly_fill_disk(mesh: &Mesh) {
-    let disk = rustix::fs::statvfs(mesh.root().join("alpha")).unwrap();
-    let bytes = disk.f_bavail * disk.f_frsize - (9 << 20);
     let file = std::fs::File::create(mesh.root().join("alpha/ballast")).unwrap();
-    rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
+    // The daemon may be writing, too, so the free space is measured before each step.
+    loop {
+        let disk = rustix::fs::fstatvfs(&file).unwrap();
+        let step = (disk.f_bavail * disk.f_frsize).saturating_sub(9 << 20).min(1 << 20);
+        if step == 0 {
+            return;
+        }
+        let end = file.metadata().unwrap().len();
+        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), end, step).unwrap();
+    }
 }
 
 /// After each failure of a job, alpha looks at its disk.
