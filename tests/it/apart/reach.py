@@ -17,6 +17,8 @@ def read(path):
 def ask(where):
     family, address = where
     with socket.socket(family) as client:
+        # A traceback then shows which call has got no answer.
+        client.settimeout(45)
         try:
             client.connect(address if isinstance(address, str) else tuple(address))
         except (ConnectionRefusedError, PermissionError):
