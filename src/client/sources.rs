@@ -1,6 +1,7 @@
 //! Merges the sources of a job's options: its project, the `#SBATCH` lines of its script, a job
 //! file, and the command line. Each is parsed once, and later ones win.
 
+mod assignments;
 mod interpreter;
 pub(crate) mod job_file;
 mod script;
@@ -55,6 +56,7 @@ pub(crate) fn complete(
     of_project.tell(progress, quiet);
     of_project.give_way(&typed, progress, quiet);
     let usual = of_project.for_job(&typed, is_detached);
+    assignments::take(&mut typed, &usual)?;
     if project.is_some() && !brings_program(&typed, &usual) {
         interpreter::leave_environment(&mut typed.command);
     }

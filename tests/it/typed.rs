@@ -28,6 +28,17 @@ fn saved(text: &str) -> [(Vec<u8>, &'static str); 5] {
 }
 
 #[deadline::test]
+async fn variables_before_the_command_work_as_in_a_shell() {
+    let mesh = mesh(&[("alpha", "none")]).await;
+    let root = crate::files::project(&mesh, "project", &[("train.sh", "#!/bin/sh\necho $LR $1\n")]);
+
+    let line = ["run", "-qG0", "-eLR=1", "LR=3", "train.sh", "seed=2"];
+    let ran = run(&mesh.nodes[0], &root, &line).await;
+    assert_eq!(ran, (0, "3 seed=2\n".to_owned(), String::new()));
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 #[ignore = "slow"]
 async fn a_capital_m_is_never_taken_for_months() {
     let mesh = mesh(&[("alpha", "none")]).await;
