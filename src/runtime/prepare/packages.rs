@@ -4,6 +4,7 @@
 //! these link files instead of copying them. The elements of an array share an environment, and
 //! other jobs take over that of an earlier one (`kept.rs`).
 
+mod checkouts;
 mod conda;
 mod installers;
 mod kept;

@@ -159,3 +159,34 @@ async fn the_way_to_send_an_ignored_wheel_is_named_and_works() {
     assert_eq!(lab.python(&root, WORD).await, "sent");
     lab.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn a_frozen_list_installs_the_checkout_and_not_its_remote() {
+    let Some(lab) = Lab::new(&["git"]).await else { return };
+    let pyproject = format!("{PROJECT}{BUILD}");
+    let remote = "ssh://git@127.0.0.1/lab/own.git@4f2a#egg=own";
+    let cases = [
+        (".", ".", format!("tiny==1.0\r\n-e git+{remote}\r\n")),
+        (".", "python", format!("-e git+{remote}&subdirectory=python\ntiny==1.0")),
+        ("libs/own", "libs/own", format!("--editable=git+{remote}\ntiny==1.0")),
+    ];
+    for (number, (repository, package, frozen)) in cases.into_iter().enumerate() {
+        let name = format!("project-{number}");
+        let lists = [("requirements.txt", "-r lists/frozen.txt"), ("lists/frozen.txt", &frozen)];
+        let root = lab.project(&name, &lists);
+        let files = [("pyproject.toml", &*pyproject), ("backend.py", BACKEND), ("src/own.py", "")];
+        lab.project(&format!("{name}/{package}"), &files);
+        let init = "git init -q && git remote add origin git@127.0.0.1:lab/own.git";
+        let mut shell = node_program("sh");
+        assert!(
+            shell.args(["-c", init]).current_dir(root.join(repository)).status().unwrap().success()
+        );
+
+        for word in ["first", "edited"] {
+            fs::write(root.join(package).join("src/own.py"), format!("word = '{word}'")).unwrap();
+            let code = "import own, tiny, os; print(own.word, tiny.version, os.listdir('lists'))";
+            assert_eq!(lab.python(&root, code).await, format!("{word} 1.0 ['frozen.txt']"));
+        }
+    }
+    lab.mesh.stop().await.unwrap();
+}

@@ -3,6 +3,8 @@
 //! uv does it, because it is much faster, with the options that make it choose what pip chooses.
 //! pip itself takes over if uv refuses the file.
 
+mod shortened;
+
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
@@ -10,7 +12,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use self::shortened::Shortened;
 use super::Installation;
+use super::checkouts::local_requirement;
 use crate::runtime::prepare::places::InstallFolder;
 use crate::runtime::prepare::{BUILD_FAILED, PrepareError, output};
 
@@ -35,7 +39,9 @@ const OF_PIP: [(&str, &str, &str); 3] = [
 pub(super) fn install(installation: &Installation<'_>) -> Result<(), PrepareError> {
     installation.create(&[])?;
     let lines = lines(installation.list);
-    let name = installation.list.file_name().unwrap_or_default();
+    let shortened = Shortened::write(installation.list)?;
+    let list = shortened.copies.first().map_or(installation.list, PathBuf::as_path);
+    let name = list.file_name().unwrap_or_default();
     let mut uv = installation.pip_install();
     let variable = |name: &str| std::env::var(name).ok();
     uv.arg("-r").arg(name).args(options(&lines, &variable)).envs(indexes(&lines, &variable));
@@ -62,9 +68,10 @@ pub(super) fn install(installation: &Installation<'_>) -> Result<(), PrepareErro
     ]);
     // For pip, `-e .` in requirements/dev.txt means the folder in which it is called.
     match installation.is_below() {
-        true => pip.arg(installation.list),
+        true => pip.arg(list),
         false => pip.arg(name).current_dir(installation.folder()),
     };
+    pip.args(shortened.checkouts.iter().flat_map(|checkout| ["-e", checkout]));
     let of_pip = output(&mut pip)?;
     if of_pip.status.success() {
         return Ok(());
@@ -73,6 +80,14 @@ pub(super) fn install(installation: &Installation<'_>) -> Result<(), PrepareErro
     let is_understood = UNDERSTOOD.iter().any(|sign| said.contains(sign));
     let failed = if has_run && !is_understood { &of_pip } else { &of_uv };
     Err(PrepareError::new(installation.what(), failed))
+}
+
+/// The checkout in the project for which a line stands.
+fn checkout_for(words: &[String]) -> Option<String> {
+    match words {
+        [option, requirement] if is_editable_option(option) => local_requirement(requirement),
+        _ => None,
+    }
 }
 
 /// Adds the folders of a list to the command line of uv, which otherwise installs the code of an
@@ -130,7 +145,7 @@ pub(super) fn links(list: &Path) -> Vec<(PathBuf, String)> {
 pub(super) fn summary(list: &Path) -> (String, bool) {
     let is_of_index = |words: &Vec<String>| match words.first().map(String::as_str) {
         Some("-i" | "--index-url" | "--extra-index-url") => words.concat().contains("http"),
-        Some("-r" | "--requirement" | "-c" | "--constraint") => !words.concat().contains("://"),
+        Some(option) if is_include_option(option) => !words.concat().contains("://"),
         Some(option) if is_editable_option(option) => false,
         _ => !words.iter().any(|word| is_place(word)),
     };
@@ -147,6 +162,10 @@ pub(super) fn is_place(word: &str) -> bool {
 
 fn is_editable_option(word: &str) -> bool {
     word == "-e" || word == "--editable"
+}
+
+fn is_include_option(word: &str) -> bool {
+    ["-r", "--requirement", "-c", "--constraint"].contains(&word)
 }
 
 /// Lets pip in the job use the index that the job has named for uv.
@@ -205,6 +224,18 @@ fn lines(list: &Path) -> Vec<Vec<String>> {
 
 fn lines_with_files(list: &Path) -> Vec<(PathBuf, Vec<String>)> {
     let mut lines = Vec::new();
+    for (file, text) in read_files(list) {
+        for words in text.lines().map(words) {
+            let words = checkout_for(&words).map_or(words, |checkout| vec!["-e".into(), checkout]);
+            lines.push((file.clone(), words));
+        }
+    }
+    lines
+}
+
+/// The texts of a list and of the files that it includes, in which continued lines are joined.
+fn read_files(list: &Path) -> Vec<(PathBuf, String)> {
+    let mut texts = Vec::new();
     let mut seen = BTreeSet::new();
     let mut files = vec![list.to_owned()];
     while let Some(file) = files.pop().filter(|_| seen.len() < FILES_MAX) {
@@ -212,16 +243,23 @@ fn lines_with_files(list: &Path) -> Vec<(PathBuf, Vec<String>)> {
             continue;
         }
         let text = decode(&fs::read(&file).unwrap_or_default());
-        for words in text.replace("\r\n", "\n").replace("\\\n", "").lines().map(words) {
+        let text = text.replace("\r\n", "\n").replace("\\\n", "");
+
+        for words in text.lines().map(words) {
             if let [option, other] = &words[..]
-                && ["-r", "--requirement", "-c", "--constraint"].contains(&option.as_str())
+                && is_include_option(option)
             {
-                files.push(file.parent().unwrap_or(&file).join(other));
+                files.push(beside(&file, other));
             }
-            lines.push((file.clone(), words));
         }
+        texts.push((file, text));
     }
-    lines
+    texts
+}
+
+/// The path of a file that another file includes.
+fn beside(file: &Path, included: &str) -> PathBuf {
+    file.parent().unwrap_or(file).join(included)
 }
 
 fn words(line: &str) -> Vec<String> {
