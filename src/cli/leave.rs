@@ -22,8 +22,15 @@ pub(crate) struct Args {}
 
 pub(crate) async fn run(_: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
     if let Some(node) = drained_self(client).await {
+        let listing = timeout(STOPS_WITHIN, name_only_copies(&node, client, printer));
+        let what = || "looking for results that only this node has".to_owned();
         // A daemon that hangs must still be told to stop.
-        let _ = timeout(LOOK_EVERY, name_only_copies(&node, client, printer)).await;
+        if Notice::new(printer, false).during(what, listing).await.is_err() {
+            printer.message(
+                "this node may have the only copy of some results: before you remove the \
+                 machine, run `gpuvine start` and `gpuvine disk` here",
+            );
+        }
     }
     stop(client, printer).await?;
     printer.value(&serde_json::json!({ "left": true }), |_| {

@@ -34,10 +34,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     let exit = printer.value(&nodes, |nodes| table(nodes, printer))?;
 
     if !printer.json {
-        // A container that starts again has the name of its last start, which goes by itself.
-        let lasting = nodes.into_iter().filter(|listed| !listed.temporary);
-        let nodes: Vec<NodeView> = lasting.map(|listed| listed.node).collect();
-        let names: BTreeSet<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
+        let names: BTreeSet<&str> = nodes.iter().map(|listed| listed.node.name.as_str()).collect();
         for note in names.into_iter().filter_map(|name| shared_name(&nodes, name)) {
             printer.message(&note);
         }
@@ -46,10 +43,12 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
 }
 
 /// Says how to rename a node, if several members have this name.
-pub(super) fn shared_name(nodes: &[NodeView], name: &str) -> Option<String> {
+pub(super) fn shared_name(nodes: &[ListedNode], name: &str) -> Option<String> {
+    // A container that starts again has the name of its last start, which goes by itself.
+    let lasting = nodes.iter().filter(|listed| !listed.temporary).map(|listed| &listed.node);
     let is_member =
         |node: &&NodeView| !matches!(node.state, NodeStatus::Left | NodeStatus::Expelled);
-    let named: Vec<_> = nodes.iter().filter(is_member).filter(|node| node.name == name).collect();
+    let named: Vec<_> = lasting.filter(is_member).filter(|node| node.name == name).collect();
     if named.len() < 2 {
         return None;
     }
@@ -147,4 +146,22 @@ pub(crate) fn table(nodes: &[ListedNode], printer: &Printer) -> String {
     };
     let narrow = Narrow { optional: &["CPUS", "MEMORY", "VERSION"], cuts_notes: false };
     printer.table_with(narrow, &header, nodes.iter().map(row).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_temporary_node_may_have_the_name_of_another_node() {
+        let mut nodes: Vec<ListedNode> =
+            serde_json::from_slice(include_bytes!("golden/nodes.json")).unwrap();
+        for listed in &mut nodes {
+            listed.node.name = "pod".into();
+        }
+        assert!(shared_name(&nodes, "pod").unwrap().starts_with("2 nodes are called pod"));
+
+        nodes[1].temporary = true;
+        assert_eq!(shared_name(&nodes, "pod"), None);
+    }
 }

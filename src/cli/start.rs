@@ -403,10 +403,10 @@ async fn tell_of_node(running: &Running, config: Config, printer: &Printer) {
     // This waits for the driver, because a machine's GPUs decide whose jobs run there.
     let looking = || "looking for GPUs".into();
     let _ = Notice::new(printer, false).during(looking, client.live_gpus()).await;
-    let nodes = client.nodes().await.unwrap_or_default();
+    let nodes = client.listed_nodes(false).await.unwrap_or_default();
     let name = || User::from_uid(uid).ok().flatten().map_or_else(|| uid.to_string(), |it| it.name);
     let account = (!uid.is_root()).then(name);
-    if let Some(node) = nodes.iter().find(|node| node.me) {
+    if let Some(node) = nodes.iter().map(|listed| &listed.node).find(|node| node.me) {
         notes::guests(node, &config, account.as_deref()).inspect(|note| printer.message(note));
         for Finding { found, fix, .. } in privacy::of_node(node, &config) {
             let how = fix.first().map(|fix| format!("; to prevent that: {fix}"));

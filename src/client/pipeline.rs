@@ -406,7 +406,7 @@ async fn fitting_nodes(submit: &Submit, upload: Upload<'_>) -> Result<Vec<String
     let Upload { client, progress, quiet, .. } = upload;
     let mut question = submit.clone();
     question.details.pipeline = Some(Box::default());
-    question.details.requirements.avoids_temporary = true;
+    question.details.requirements.add_shared_path();
     loop {
         let explain = async || client.explain(&question).await;
         let explained = when_ready(Notice::new(progress, quiet), explain).await?;

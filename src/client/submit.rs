@@ -218,7 +218,9 @@ impl Sender<'_> {
     pub(crate) async fn explain(&self, draft: Draft) -> Result<Explanation, Error> {
         let Draft { submit, options, start, reasons, .. } = draft;
         let mut submit = Submit { results: start.results().cloned(), ..submit };
-        submit.details.requirements.avoids_temporary |= !options.out_shared.is_empty();
+        if !options.out_shared.is_empty() {
+            submit.details.requirements.add_shared_path();
+        }
         let data = start.data().to_vec();
         let may_pack = !data.is_empty() && data::without_packs(self.client).await?.is_none();
         let read = spawn::blocking(move || {

@@ -196,14 +196,17 @@ pub struct StepView {
 
 impl Details {
     /// Its requirements, with those that follow from its other options. A temporary node has
-    /// neither the routes of services nor files that may stay there.
+    /// neither the routes of services nor the user's own directory.
     pub(crate) fn all_requirements(&self) -> Requirements {
         let has_shared_path =
             self.pipeline.as_ref().is_some_and(|pipeline| !pipeline.shared.is_empty());
         let uses_services = self.service.is_some() || !self.calls.is_empty();
-        let avoids_temporary =
-            self.requirements.avoids_temporary || has_shared_path || uses_services || self.in_place;
-        Requirements { avoids_temporary, ..self.requirements }
+        let mut all = self.requirements;
+        all.avoids_temporary |= uses_services || self.in_place;
+        if has_shared_path {
+            all.add_shared_path();
+        }
+        all
     }
 
     /// The details in a command line. Jobs of early versions have no command line.

@@ -85,6 +85,11 @@ impl Platforms {
 }
 
 impl Requirements {
+    /// Adds what a job with a shared path requires: a node on which the path's files can stay.
+    pub(crate) const fn add_shared_path(&mut self) {
+        self.avoids_temporary = true;
+    }
+
     /// These requirements with the features that a task needs, and that one of these nodes lacks.
     #[cfg(feature = "daemon")]
     #[must_use]

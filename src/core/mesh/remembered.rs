@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use crate::model::id::NodeId;
-use crate::model::platform::Platforms;
+use crate::model::platform::{Platform, Platforms};
 use crate::model::report::{NodeState, Report};
 use crate::model::signed::Signed;
 use crate::model::time::{Duration, Instant};
@@ -19,7 +19,21 @@ const EXPECT_FOR: Duration = Duration::from_hours(24);
 
 /// Reports of nodes that are expected back, and until when.
 #[derive(Debug)]
-pub struct Remembered(BTreeMap<NodeId, (Signed<Report>, Instant)>);
+pub struct Remembered(BTreeMap<NodeId, Expected>);
+
+#[derive(Debug)]
+struct Expected {
+    report: Signed<Report>,
+    /// Decoded from the report once, because each scheduling pass needs it.
+    platform: Option<Platform>,
+    until: Instant,
+}
+
+impl Expected {
+    fn new(report: Signed<Report>, until: Instant) -> Self {
+        Self { platform: report.platform(), report, until }
+    }
+}
 
 impl Remembered {
     /// The last reports of all nodes that have not been seen since the start.
@@ -35,7 +49,7 @@ impl Remembered {
                 true => Duration::MAX,
                 false => EXPECT_FOR,
             };
-            (report.signer(), (report, now + expect_for))
+            (report.signer(), Expected::new(report, now + expect_for))
         };
         Self(reports.into_iter().filter(expected).map(known).collect())
     }
@@ -43,11 +57,12 @@ impl Remembered {
     /// Handles a new report of a node. The previous report is dropped, unless it has GPUs that the
     /// node cannot see now.
     pub fn replace(&mut self, before: Option<Signed<Report>>, after: &Report, now: Instant) {
+        let known = self.0.remove(&after.node).map(|known| (known.report, known.until));
         let before = before.map(|report| (report, now + EXPECT_FOR));
-        let Some(before) = self.0.remove(&after.node).or(before) else { return };
-        let had_gpus = !before.0.value().gpus.is_empty();
+        let Some((report, until)) = known.or(before) else { return };
+        let had_gpus = !report.value().gpus.is_empty();
         if had_gpus && after.may_have_more() && after.state != NodeState::Leaving {
-            self.0.insert(after.node, (before.0, before.1.min(now + EXPECT_FOR)));
+            self.0.insert(after.node, Expected::new(report, until.min(now + EXPECT_FOR)));
         }
     }
 
@@ -58,14 +73,15 @@ impl Remembered {
 
     /// Adds the platforms of the remembered nodes that have no newer report.
     pub(crate) fn add_platforms(&self, platforms: &mut Platforms) {
-        for (node, (report, _)) in &self.0 {
-            platforms.set(*node, platforms.of(*node).or_else(|| report.platform()));
+        for (node, expected) in &self.0 {
+            platforms.set(*node, platforms.of(*node).or(expected.platform));
         }
     }
 
     /// The reports that still count.
     pub fn reports(&self, now: Instant) -> impl Iterator<Item = &Report> {
-        self.0.values().filter(move |(_, until)| now < *until).map(|(report, _)| report.value())
+        let current = self.0.values().filter(move |expected| now < expected.until);
+        current.map(|expected| expected.report.value())
     }
 }
 

@@ -106,7 +106,11 @@ impl Folder {
     /// Marks a copy as that of a temporary node. The mesh forgets such a node, so the mark has its
     /// name.
     pub(super) fn mark_temporary(&self, name: &str) -> io::Result<()> {
-        fs::write(self.0.join(TEMPORARY), name)
+        let mark = self.0.join(TEMPORARY);
+        if fs::read(&mark).is_ok_and(|marked| marked == name.as_bytes()) {
+            return Ok(());
+        }
+        fs::write(mark, name)
     }
 
     /// The copies from temporary nodes, with the ids and names of those nodes.

@@ -21,13 +21,13 @@ impl Installation<'_> {
         // The command finds the same installer, also if it was sent or an old one is in its path.
         let of_installer = self.installer.parent().map(Path::to_owned);
         let first = find_program(installer.name().as_ref(), &path);
-        folders.extend(
-            of_installer
-                .clone()
-                .filter(|_| first.as_ref().is_some_and(|first| *first != self.installer)),
-        );
+        if first.as_ref().is_some_and(|first| *first != self.installer) {
+            folders.extend(of_installer.clone());
+        }
         folders.extend(std::env::split_paths(&path));
-        folders.extend(of_installer.filter(|_| first.is_none()));
+        if first.is_none() {
+            folders.extend(of_installer);
+        }
         let joined = std::env::join_paths(folders);
         let mut variables = vec![
             ("PATH", joined.unwrap_or(path).into()),
