@@ -10,6 +10,7 @@ mod clean;
 mod completions;
 mod connect;
 mod copy;
+mod demo;
 mod disk;
 mod doctor;
 mod drain;
@@ -25,6 +26,7 @@ mod hostnames;
 mod init;
 mod invite;
 mod jobs;
+mod latest;
 mod leave;
 mod lend;
 mod limits;
@@ -32,11 +34,13 @@ mod logging;
 mod logs;
 mod lost;
 mod ls;
+mod mistakes;
 mod nodes;
 mod output;
 mod pull;
 mod ranks;
 mod remove;
+mod repeat;
 mod rerun;
 mod reserve;
 mod revoke;
@@ -44,6 +48,7 @@ mod run;
 mod secret;
 mod serve;
 mod services;
+mod short_help;
 mod show;
 mod slurm;
 mod ssh;
@@ -70,7 +75,7 @@ use std::ffi::OsString;
 use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
-use clap::error::{ContextKind, ErrorKind};
+use clap::error::ErrorKind;
 use clap::{ArgMatches, Args as _, CommandFactory as _, FromArgMatches as _, Subcommand};
 use futures::future::LocalBoxFuture;
 
@@ -120,6 +125,8 @@ enum Command {
     /// The daemon starts this to bring the results of a detached job
     #[command(name = DELIVER, hide = true)]
     Deliver(run::deliver::Args),
+    /// Try gpuvine in a temporary mesh with simulated GPUs
+    Demo(demo::Args),
     /// Show what uses disk space on the nodes, including undownloaded results
     Disk(disk::Args),
     /// Check this machine, and print the command that fixes each problem
@@ -135,7 +142,7 @@ enum Command {
     Expel(expel::Args),
     /// Make a port of a running job available on this machine
     #[command(
-        after_help = "Example:\n  gpuvine forward 3f9k 8888\n  gpuvine forward 3f9k 9000:8888"
+        after_help = "Example:\n  gpuvine forward 3f9k 8888\n  gpuvine forward -d 3f9k 9000:8888\n  gpuvine forward --stop 3f9k"
     )]
     Forward(forward::Args),
     /// List all GPUs in the mesh, who uses them, and why they are not free
@@ -244,17 +251,6 @@ enum Command {
     Why(why::Args),
 }
 
-/// Options with one letter that mean something else in other programs.
-const MEANINGS: [(&str, &str); 2] = [
-    // `docker` and `ssh`
-    ("--time", "-t is the time limit, as in Slurm; for a terminal, use --tty"),
-    // Slurm
-    (
-        "--port",
-        "-p makes a port of the job available here; for a partition, use --where partition=NAME",
-    ),
-];
-
 /// Parses a valid `gpuvine run` without the other subcommands. `clap` would copy the global options
 /// to each of them, which takes longer than the parsing.
 fn parse_run(arguments: &[OsString]) -> Option<ArgMatches> {
@@ -284,6 +280,11 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         arguments.push(sources::STDIN.into());
         matches = parse(&arguments);
     }
+    if let Err(error) = &matches
+        && let Some(exit) = short_help::print(error, &arguments, Cli::command)
+    {
+        return exit.code();
+    }
     // Grouping the options takes time, so it is done only for the help.
     if matches.as_ref().is_err_and(|error| error.kind() == ErrorKind::DisplayHelp) {
         let command = help::grouped(Cli::command()).mut_subcommands(help::with_option_groups);
@@ -293,7 +294,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let (cli, matches) = match parsed {
         Ok(parsed) => parsed,
         Err(mut error) => {
-            let hints = synonyms::replace_suggestions(&mut error, &arguments);
+            let hints = mistakes::hints(&mut error, &arguments, &Cli::command());
             // clap also reports --help and --version as errors; they go to standard output.
             let text = error.render().to_string();
             let told = ticket::redact(&explain_numbers(&text));
@@ -301,11 +302,6 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
                 true => std::io::stderr().write_all(told.as_bytes()),
                 false => error.print(),
             };
-            let argument = error.get(ContextKind::InvalidArg).map(ToString::to_string);
-            let argument = argument.unwrap_or_default();
-            for (_, hint) in MEANINGS.iter().filter(|(name, _)| argument.starts_with(name)) {
-                stderr::hint(hint);
-            }
             hints.iter().for_each(|hint| stderr::hint(hint));
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
         }
@@ -331,6 +327,7 @@ fn dispatch(
     printer: &Printer,
 ) -> Result<Exit, Failure> {
     let globals = &cli.globals;
+    demo::refuse_setup(matches.subcommand_name().unwrap_or_default())?;
     let submit = |args: run::Args, change: fn(&mut JobOptions)| {
         let mut changed = JobOptions::default();
         change(&mut changed);
@@ -360,6 +357,7 @@ fn dispatch(
                 Err(failure) => run::deliver::tell(&failure, printer),
             }
         }
+        Command::Demo(args) => wait(demo::run(args, printer)),
         Command::Doctor(args) => wait(doctor::run(args, globals, printer)),
         Command::Drain(args) => wait(drain::run(args, &globals.client()?, printer)),
         Command::Events(args) => wait(events::run(args, &globals.client()?, printer)),

@@ -11,9 +11,12 @@
 //! - `in_place`: a job in the directory and with the variables of its submitter.
 //! - `inference`: observes the project, and decides what a job needs besides its options.
 //! - `submit`: sends all that to the daemon.
+//! - `transcript`, `failure`, `elements`: what a job has printed, and what that says about its end.
 
 pub(crate) mod edits;
+pub(crate) mod elements;
 mod error;
+pub(crate) mod failure;
 pub(crate) mod history;
 pub(crate) mod in_place;
 mod indexes;
@@ -30,6 +33,7 @@ pub(crate) mod sources;
 mod start_files;
 pub(crate) mod submit;
 pub(crate) mod task_files;
+pub(crate) mod transcript;
 pub(crate) mod user;
 pub(crate) mod when;
 
@@ -40,13 +44,25 @@ pub(crate) use self::error::{Error, ErrorKind, explain_numbers};
 pub(crate) use self::indexes::index_of;
 use crate::model::time::Duration;
 
+/// The variable that the shell of `gpuvine demo` has. Its value is the demo's directory.
+pub(crate) const DEMO: &str = "GPUVINE_DEMO";
+
 /// Time between two tries to take a lock. A thread that waited for it would block Ctrl-C.
 const LOCK_AGAIN: Duration = Duration::from_millis(20);
 
 /// The user's directory for the state of programs.
-fn state_home() -> PathBuf {
-    let named = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|it| it.is_absolute());
-    named.unwrap_or_else(|| std::env::home_dir().unwrap_or_else(|| "/".into()).join(".local/state"))
+pub(crate) fn state_home() -> PathBuf {
+    user_folder("XDG_STATE_HOME", ".local/state").unwrap_or_else(|| "/.local/state".into())
+}
+
+/// One of the user's base directories: the value of its variable, or else its usual place in the
+/// home directory. In the shell of `gpuvine demo`, the demo's directory replaces both.
+pub(crate) fn user_folder(variable: &str, in_home: &str) -> Option<PathBuf> {
+    let path = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    if let Some(demo) = path(DEMO) {
+        return Some(demo.join(in_home));
+    }
+    path(variable).or_else(|| Some(std::env::home_dir()?.join(in_home)))
 }
 
 /// Waits for the exclusive lock of a file. On a file system without locks, it returns at once.

@@ -56,8 +56,8 @@ pub struct Options {
     /// Listen on this multiaddress; can be repeated [default: port 47600 on TCP and QUIC]
     #[arg(long, value_name = "MULTIADDR", value_delimiter = ',', env = "GPUVINE_LISTEN")]
     pub listen: Vec<String>,
-    /// Connect to the node at this multiaddress; can be repeated
-    #[arg(long = "peer", value_name = "MULTIADDR", value_delimiter = ',', env = "GPUVINE_PEERS")]
+    /// Connect to the node at this address: HOST, HOST:PORT or a multiaddress; can be repeated
+    #[arg(long = "peer", value_name = "ADDRESS", value_delimiter = ',', env = "GPUVINE_PEERS")]
     pub peers: Vec<String>,
     /// Do not search for nodes on the local network
     #[arg(long)]

@@ -37,6 +37,9 @@ pub mod fuzzing;
 mod gpu;
 #[cfg(feature = "daemon")]
 pub mod inside;
+#[cfg(feature = "daemon")]
+#[doc(hidden)]
+pub mod loopback;
 pub mod model;
 #[cfg(feature = "daemon")]
 pub mod net;
@@ -72,6 +75,7 @@ pub fn helper_main(arguments: &[std::ffi::OsString]) -> Option<std::process::Exi
     Some(match first.to_str()? {
         daemon::upgrade::KEEPER => daemon::upgrade::keeper_main(rest),
         gpu::PROBE => gpu::probe_main(rest, runtime::hide_gpus_from_process),
+        loopback::KEEPER => loopback::keeper_main(rest),
         runtime::INSIDE => inside::main(rest),
         runtime::PREPARE => runtime::prepare_main(rest),
         runtime::REMOTE => steps::remote_main(rest),

@@ -23,10 +23,13 @@ pub(crate) use self::backend::supervisor_pool::SupervisorPool;
 pub(crate) use self::backend::task::{Event, StartError, Task, TaskControl};
 pub(crate) use self::os::account::{Account, OwnId};
 pub(crate) use self::os::control_groups::ControlGroups;
+pub(crate) use self::os::load::{ProcessLoad, loads_below};
 pub(crate) use self::os::open_files::raise as raise_open_files;
 pub(crate) use self::os::owner::task_above;
 pub(crate) use self::os::port::{connect_as, ports_of};
-pub(crate) use self::os::processes::{ForeignProcess, descendants, is_running, user_of};
+pub(crate) use self::os::processes::{
+    self, ForeignProcess, descendants, is_outside_of_tasks, is_running, user_of,
+};
 pub(crate) use self::os::programs::{
     find_program, installed_program, is_for_this_machine, not_started, only_root_can_replace,
     running_program, shown_program,
@@ -56,7 +59,9 @@ pub(crate) use self::storage::shared_data::SharedData;
 pub(crate) use self::storage::shared_paths::SharedPathFolder;
 pub(crate) use self::storage::spare_copies::{Copied, FOLDER, Spare, SpareSet, spare_folder};
 pub(crate) use self::storage::task_files::TaskFiles;
-pub(crate) use self::storage::task_folders::{bytes as bytes_in, remove as remove_folder};
+pub(crate) use self::storage::task_folders::{
+    SHORT_PATHS, bytes as bytes_in, remove as remove_folder, remove_dead_links,
+};
 pub(crate) use self::storage::task_outputs::TaskOutputs;
 pub(crate) use self::storage::task_state::{Ending, task_of};
 pub(crate) use self::storage::unsaved::{Reading, Unsaved};

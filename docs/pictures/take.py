@@ -30,13 +30,20 @@ VIEWS = {
 # The size of the terminal.
 COLUMNS, ROWS = 150, 43
 
-SHOW_TERMINAL = """async ([text, columns, rows]) => {
-  const screen = new (await import("/terminal.js")).Screen(columns, rows);
+SHOW_TERMINAL = """async (text) => {
+  const screen = new (await import("/screen.js")).Screen();
   screen.element.style.cssText =
     "width: max-content; height: auto; border-radius: 0; white-space: pre; font-size: 14px; line-height: 16px";
   document.querySelector("main").replaceChildren(screen.element);
   document.body.style.background = getComputedStyle(screen.element).backgroundColor;
-  await screen.write(text);
+  // tmux does not repeat a style that continues on the next line.
+  let styles = "";
+  const lines = text.split("\\n").map((line, id) => {
+    const whole = styles + line;
+    styles = (whole.match(/\\x1b\\[[\\d;]*m/g) ?? []).join("");
+    return { id, stream: "stdout", text: whole };
+  });
+  screen.add(lines);
 }"""
 
 
@@ -73,7 +80,7 @@ def take_top(browser: Browser, link: str, lab: WebMesh) -> None:
     page.locator(".summary").wait_for()
     # The load of the GPUs comes later than the queue.
     page.wait_for_timeout(3000)
-    page.evaluate(SHOW_TERMINAL, [capture().removesuffix("\n"), COLUMNS, ROWS])
+    page.evaluate(SHOW_TERMINAL, capture().removesuffix("\n"))
     page.locator(".screen span").first.wait_for()
     page.locator(".screen").screenshot(path=ALL / "top.png")
 

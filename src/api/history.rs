@@ -44,6 +44,42 @@ pub struct NodeHistory {
     pub tenures: Vec<Tenure>,
     /// How many of the shortest tenures are left out, because there are too many.
     pub tenures_omitted: usize,
+    /// For a job: its use of the node's CPUs and RAM.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<MachineCurves>,
+    /// For a job or a node: the processes of its running tasks, the busiest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub processes: Vec<TaskProcess>,
+}
+
+/// What the processes of a job on one node use together. All lists have the same length.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MachineCurves {
+    /// The time of each point, in seconds since 1970.
+    pub at: Vec<u64>,
+    /// Processor time in percent of one CPU.
+    pub cpu_percent: Vec<u32>,
+    /// Bytes of resident memory.
+    pub memory_bytes: Vec<u64>,
+}
+
+/// A process of a running task.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TaskProcess {
+    /// The id of its job.
+    pub job: String,
+    /// The job's owner.
+    pub owner: String,
+    /// Its process id on the node.
+    pub pid: u32,
+    /// The name of its program. The arguments may be secret.
+    pub program: String,
+    /// Processor time in percent of one CPU, during the last seconds.
+    pub cpu_percent: u32,
+    /// Bytes of resident memory.
+    pub memory_bytes: u64,
+    /// Bytes of GPU memory, if the driver tells that.
+    pub gpu_memory_bytes: Option<u64>,
 }
 
 /// The load of one GPU. All lists have the same length; `null` is a value that is not known.

@@ -55,6 +55,9 @@ pub struct MeshNode {
     pub age_secs: Option<u64>,
     /// Its problems, and why it is drained.
     pub note: Option<String>,
+    /// What its tasks can use although it was not given to them, such as `memory`.
+    #[serde(default)]
+    pub not_enforced: Vec<String>,
     /// Logical CPUs.
     pub cpus: u32,
     /// Bytes of memory.
@@ -115,6 +118,9 @@ pub struct GpuJob {
     pub name: String,
     /// Its owner.
     pub owner: String,
+    /// For an array: the index of the element that has the GPU, or a range such as `8-15`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub elements: Option<String>,
     /// Since when it has the GPU.
     pub since: String,
     /// When it gives the GPU back at the latest, if it has a time limit.
@@ -125,6 +131,16 @@ pub struct GpuJob {
     /// Whether it has been told to.
     #[serde(default)]
     pub gives_way: bool,
+}
+
+impl GpuJob {
+    /// Its name, for an array with the element: `sweep.7`.
+    pub(crate) fn label(&self) -> String {
+        match &self.elements {
+            Some(elements) => format!("{}.{elements}", self.name),
+            None => self.name.clone(),
+        }
+    }
 }
 
 /// The parameters of `GET /v1/mesh/jobs`. A job has to fulfil all conditions.
@@ -147,6 +163,9 @@ pub struct JobsQuery {
     pub limit: Option<usize>,
     /// The `next` of the page before.
     pub page: Option<String>,
+    /// Sorts by `id`, `name`, `owner`, `state`, `gpus`, `node` or `time`; `-name` reverses that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sort: Option<String>,
 }
 
 /// `GET /v1/mesh/jobs`: running jobs with the latest first, then the queue in its order, then ended
@@ -177,6 +196,9 @@ pub struct MeshJob {
     pub position: Option<u32>,
     /// When it is expected to start, if the time limits of other jobs tell that.
     pub expected_start: Option<String>,
+    /// The model of GPU that it asks for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gpu_model: Option<String>,
     /// Its time limit.
     pub time_limit_secs: Option<u64>,
 }

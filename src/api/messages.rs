@@ -20,6 +20,7 @@ use self::blocked::{after, at_limit, held};
 pub use self::denied::denied;
 pub use self::gang::no_part;
 pub use self::gpus::{excess, gpu_reason, lost_gpu, share, shared_gpus};
+pub(crate) use self::gpus::{gpu_model, on_gpus};
 use self::mesh::not_allowed;
 pub use self::mesh::{election_reason, no_node_role, no_submit_role, not_admitted, not_enforced};
 pub(crate) use self::notify::{failed_notification, notifications};
@@ -376,6 +377,9 @@ pub fn list(items: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     }
 }
 
+const WITHOUT_GPUS: &str =
+    "; add --gpus 0 to run on a CPU, or try simulated GPUs with `gpuvine demo`";
+
 /// Says that no node can ever run the job, and names the closest match.
 fn infeasible(best: &Best, wanted: &Need, has_several: bool) -> String {
     let is_plain = wanted.model.is_none() && wanted.memory_bytes.is_none();
@@ -405,7 +409,7 @@ fn infeasible(best: &Best, wanted: &Need, has_several: bool) -> String {
             let several = several.unwrap_or_default();
             format!("{start}; {node} comes closest with {}{several}", best.gpus)
         }
-        None if best.models.is_empty() => format!("{start}: no node has any GPU"),
+        None if best.models.is_empty() => format!("{start}: no node has any GPU{WITHOUT_GPUS}"),
         None => format!(
             "{start}; available: {} (up to {} on one node, up to {} of memory)",
             best.models.join(", "),
@@ -536,7 +540,9 @@ mod tests {
         );
         assert_eq!(
             message(wanted, JobReason::Infeasible { best: Best::default() }),
-            "no node in the mesh has 4 GPUs of model h200: no node has any GPU"
+            format!(
+                "no node in the mesh has 4 GPUs of model h200: no node has any GPU{WITHOUT_GPUS}"
+            )
         );
         let best = Best { node: Some("b7".into()), gpus: 4, ..Best::default() };
         assert_eq!(
@@ -615,7 +621,7 @@ mod tests {
             let (need, reason) = (need.clone(), reason.clone());
             job_reason(&JobSnapshot { need, reason, state, array, ..job() }).unwrap()
         };
-        let why = "no node in the mesh has 8 GPUs: no node has any GPU";
+        let why = format!("no node in the mesh has 8 GPUs: no node has any GPU{WITHOUT_GPUS}");
         assert_eq!(told(JobStatus::Rejected, 0), why);
         // A node has left.
         let some = told(JobStatus::Failed, 6);

@@ -1,5 +1,6 @@
 //! Options that every subcommand accepts.
 
+use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
@@ -48,6 +49,21 @@ pub(crate) fn from_environment(option: Arg) -> Arg {
         Some(value) if value.is_empty() => option.env(None::<&'static str>),
         _ => option.hide_env_values(true),
     }
+}
+
+/// The words of a command line without the program's name, the options, and the values of the
+/// global options.
+pub(super) fn words(arguments: &[OsString]) -> Vec<&str> {
+    let mut words = Vec::new();
+    let mut rest = arguments.iter().skip(1).map(|word| word.to_str().unwrap_or_default());
+    while let Some(word) = rest.next() {
+        if ["--color", "--dir", "--socket"].contains(&word) {
+            rest.next();
+        } else if !word.starts_with('-') {
+            words.push(word);
+        }
+    }
+    words
 }
 
 /// When to use colour. Comments on the values would make `clap` use its long layout in every help.

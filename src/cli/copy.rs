@@ -16,6 +16,7 @@ use super::output::Printer;
 use crate::api::Code;
 use crate::api::client::Client;
 use crate::best_effort;
+use crate::client::job::check_destination;
 use crate::client::progress::Notice;
 use crate::client::progress::size;
 use crate::client::task_files::{TaskFiles, files_of, not_copied, received};
@@ -48,6 +49,7 @@ pub(crate) async fn run(
     printer: &Printer,
 ) -> Result<Exit, Failure> {
     let to = args.paths.pop().unwrap_or_default();
+    check_destination(Path::new(&to))?;
     let from: Vec<Option<(&str, &str)>> = args.paths.iter().map(|path| in_job(path)).collect();
     match (in_job(&to), from.iter().flatten().count()) {
         (None, 0) => {

@@ -4,6 +4,7 @@
 //! were open then, and later ones wait until it is back.
 
 mod background;
+mod stop;
 
 use std::fmt::{self, Display, Formatter};
 use std::io::{self, ErrorKind};
@@ -47,12 +48,15 @@ pub(crate) struct Args {
     /// The job: its name, number, or the start of its id
     job: String,
     /// A port on localhost in the job; 9000:8888 makes the job's port 8888 available as port 9000
-    #[arg(required = true, value_name = "[LOCAL:]PORT")]
+    #[arg(required_unless_present = "stop", value_name = "[LOCAL:]PORT")]
     ports: Vec<Ports>,
     /// Return at once; the ports are forwarded in the background until the job has ended
     #[arg(short, long)]
     detach: bool,
-    /// This is the process that does that
+    /// Close the ports of the job that are forwarded in the background
+    #[arg(long, conflicts_with_all = ["ports", "detach"])]
+    stop: bool,
+    /// This is the process that forwards them
     #[arg(long, hide = true)]
     background: bool,
 }
@@ -122,6 +126,9 @@ pub(super) async fn run(
         return Err(Code::Ended.error(messages::job_state(&job)).into());
     }
     let job = job.id;
+    if args.stop {
+        return stop::all(&job, printer).await;
+    }
     if args.background {
         return background::serve(&job, &args.ports, globals, client, printer).await;
     }

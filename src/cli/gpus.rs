@@ -3,7 +3,7 @@
 use super::exit::{Exit, Failure};
 use super::output::{Narrow, Printer, ago};
 use crate::api::client::Client;
-use crate::api::messages::gib;
+use crate::api::messages::{gib, gpu_model};
 use crate::api::{GpuStatus, GpuView, ShareView};
 use crate::clock;
 
@@ -44,7 +44,7 @@ pub(crate) fn table(gpus: &[GpuView], now: u64, printer: &Printer) -> String {
         vec![
             gpu.node_name.clone(),
             gpu.index.to_string(),
-            gpu.model.clone(),
+            gpu_model(&gpu.uuid, &gpu.model),
             match gpu {
                 GpuView { unified_memory: true, .. } => {
                     format!("{} unified", gib(gpu.memory_bytes))

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use super::args::GLOBAL_OPTIONS;
 use super::exit::{Exit, Failure};
+use super::short_help::COMMON_OPTIONS;
 
 /// The commands by what people do, the everyday ones first. `clap` cannot group subcommands.
 pub(super) const GROUPS: [(&str, &[&str]); 11] = [
@@ -28,7 +29,10 @@ pub(super) const GROUPS: [(&str, &[&str]); 11] = [
     ),
     ("Serve models", &["serve", "connect", "services"]),
     ("Manage results", &["pull", "disk", "clean"]),
-    ("Set up", &["start", "invite", "doctor", "secret", "slurm", "ssh-config", "completions"]),
+    (
+        "Set up",
+        &["demo", "start", "invite", "doctor", "secret", "slurm", "ssh-config", "completions"],
+    ),
     ("Manage nodes", &["nodes", "status", "drain", "undrain", "adopt", "leave", "lost"]),
     ("Share your workstation", &["lend", "reclaim"]),
     (
@@ -60,7 +64,7 @@ pub(super) fn grouped(command: clap::Command) -> clap::Command {
 
 /// The ids of the options of a job, in the order of the help.
 const OPTION_GROUPS: [(&str, &str); 10] = [
-    ("Common options", "gpus detach name out data time mem env image port"),
+    ("Common options", COMMON_OPTIONS),
     (
         "Hardware options",
         "gpu_model gpu_mem gpu_cap share cpus node exclude filter exclusive no_temporary",

@@ -33,7 +33,12 @@ pub(crate) struct Args {
     filter: Filter,
 }
 
-pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
+pub(crate) async fn run(
+    mut args: Args,
+    client: &Client,
+    printer: &Printer,
+) -> Result<Exit, Failure> {
+    args.all |= args.filter.user.is_some();
     let (found, ()) = tokio::join!(client.jobs_elsewhere(), super::disk::remind(client, printer));
     let (mut elsewhere, mut missing) = found?;
     if args.all {
@@ -144,6 +149,9 @@ pub(super) fn state(job: &JobView) -> String {
 
 /// How many GPUs the job has got, or needs: `2x8` are 8 on each of 2 nodes.
 pub(super) fn gpus(job: &JobView) -> String {
+    if let Some(running) = &job.details.running {
+        return running.gpus.to_string();
+    }
     match (&job.gang, job.gpus_most) {
         (Some(gang), _) => {
             let mut got = gang.tasks.iter().map(|task| task.gpus.len()).filter(|gpus| *gpus > 0);
@@ -164,6 +172,9 @@ pub(super) fn gpus(job: &JobView) -> String {
 
 /// The names of its nodes.
 pub(super) fn nodes(job: &JobView) -> String {
+    if let Some(running) = &job.details.running {
+        return messages::list(&running.nodes);
+    }
     match job.gang.as_ref().filter(|gang| !gang.tasks.is_empty()) {
         Some(gang) => messages::list(gang.tasks.iter().map(|task| &task.node_name)),
         None => job.node_name.clone().unwrap_or_default(),

@@ -11,6 +11,7 @@ use rustix::stdio::{stderr, stdout};
 use serde_json::{Value, json};
 
 use super::exit::{Exit, Failure};
+use super::latest::named_or_latest;
 use super::output::Printer;
 use super::ranks::Ranks;
 use super::terminal;
@@ -27,9 +28,9 @@ use crate::model::time::WallTime;
     after_help = "Examples:\n  gpuvine logs -f 3f9k\n  gpuvine logs --tail 1 sweep    # the last line of each element of an array\n  gpuvine logs sweep.7           # one element\n\nWith --json, prints one array: pieces of output in base64, then the job."
 )]
 pub(crate) struct Args {
-    /// The job: its name, number, or the start of its id
+    /// The job: its name, number, or the start of its id [default: your latest job]
     #[arg(value_name = "JOB")]
-    job: String,
+    job: Option<String>,
     /// Follow the output until the job ends
     #[arg(short, long)]
     follow: bool,
@@ -69,9 +70,10 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     let (latest, from) = (Latest::new(args.tail, args.since), Position::default());
     let wanted = Wanted { only, follow: args.follow, latest, attempt: args.attempt, from };
     let is_whole = only.is_none() && latest.is_none() && args.attempt.is_none();
+    let job = named_or_latest(args.job, client, printer).await?;
     let job = match args.node_rank {
-        Some(rank) => format!("{}.{rank}", args.job),
-        None => args.job,
+        Some(rank) => format!("{job}.{rank}"),
+        None => job,
     };
     let mut reader = match OutputReader::open(client, &job, wanted.clone()).await {
         // Each element counts its own attempts, so --attempt needs one element.

@@ -16,6 +16,7 @@ use crate::api::disk::{Delivered, DiskItem, DiskKind, DiskQuery, DiskTask, Disks
 use crate::api::{JobStatus, JobView};
 use crate::client::index_of;
 use crate::client::job::JobOptions;
+use crate::client::job::check_destination;
 use crate::client::pipeline::arrival::shared_paths;
 use crate::client::pipeline::registry::Registry;
 use crate::client::progress::Notice;
@@ -56,6 +57,7 @@ pub(crate) struct Args {
 
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
     let to = args.to.as_deref();
+    to.map_or(Ok(()), check_destination)?;
     let known = disk::known_job(&args.job, client).await?;
     let mut pull = Pull {
         job: String::new(),

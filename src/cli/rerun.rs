@@ -1,5 +1,6 @@
 //! `gpuvine rerun`
 
+mod elsewhere;
 mod options;
 mod rebuild;
 
@@ -30,11 +31,13 @@ pub(super) const EXAMPLES: &str = "\
 Examples:
 \x20 gpuvine rerun train
 \x20 gpuvine rerun train --mem 64G -d
+\x20 gpuvine rerun train --without share,node
 \x20 gpuvine rerun sweep --all
 
 The job gets its earlier options and the project as it is now. Options that you add override the \
 earlier ones. Of an array, only the elements that did not succeed run again. Jobs that were \
-rejected because of the failure follow, with their own options.
+rejected because of the failure follow, with their own options. On another of your \
+machines, the job gets the project in the current directory.
 To restart a job that is still running, use `gpuvine requeue`.";
 
 /// Why a job can neither be repeated nor follow.
@@ -78,7 +81,9 @@ pub(super) async fn run(
     globals: &Globals,
     printer: &Printer,
 ) -> Result<Exit, Failure> {
-    let Args { named, all, options: options::Overrides(typed) } = args;
+    let Args { all, yes, .. } = args;
+    let named = args.named.clone();
+    let typed = args.into_overrides();
     typed.job.notifications.hide();
     // Each job is submitted from its own directory.
     let mut globals = globals.clone();
@@ -86,7 +91,18 @@ pub(super) async fn run(
         *path = std::path::absolute(&*path)?;
     }
     let (globals, client) = (&globals, &globals.client()?);
-    let (named, element) = find_named(&named, client).await?;
+    let (job, element) = find_named(&named, client).await?;
+    if Submission::read(&job.id).is_none() && !elsewhere::adopt(&job, yes, client, printer).await? {
+        let refusal = not_submitted_here(&job);
+        // A rerun that was killed during its submission leaves a cancelled job with the name.
+        return Err(match History::read().last_with_name(&named) {
+            Some(id) => {
+                refusal.hint(format!("for the earlier job with that name: gpuvine rerun {id}"))
+            }
+            None => refusal,
+        });
+    }
+    let named = job;
     let elements = match (all, typed.job.array.clone(), element) {
         (false, None, None) => Elements::Unsuccessful,
         (true, None, None) => Elements::All,
@@ -149,7 +165,7 @@ pub(super) async fn run(
     Ok(if submitted.is_incomplete && exit == Exit::Task(0) { Exit::Failed } else { exit })
 }
 
-/// Finds a job that this account has submitted, and the index if the text names an element.
+/// Finds a job, and the index if the text names an element.
 async fn find_named(text: &str, client: &Client) -> Result<(JobView, Option<u32>), Failure> {
     let find = async |text: &str| {
         client.until_answered(async |client| client.find(text).await).await.map(|(_, job)| job)
@@ -167,16 +183,6 @@ async fn find_named(text: &str, client: &Client) -> Result<(JobView, Option<u32>
         }
         (found, _) => (found?, None),
     };
-    if Submission::read(&job.id).is_none() {
-        let refusal = not_submitted_here(&job);
-        // A rerun that was killed during its submission leaves a cancelled job with the name.
-        return Err(match History::read().last_with_name(text) {
-            Some(id) => {
-                refusal.hint(format!("for the earlier job with that name: gpuvine rerun {id}"))
-            }
-            None => refusal,
-        });
-    }
     if index.is_some() && job.array.is_none() {
         let told = format!("the nodes of a job can only run together: gpuvine rerun {}", job.id);
         return Err(Code::NotWhole.error(told).into());
@@ -212,8 +218,7 @@ fn not_submitted_here(job: &JobView) -> Failure {
     let refusal = match job.command_line.as_ref().and_then(|line| line.adopted) {
         Some(_) => refuse("it was adopted, so gpuvine has not started it"),
         None => refuse(NO_RECORD).hint(format!(
-            "rerun repeats only jobs of run, submit and sbatch since gpuvine 0.3, on the machine \
-             on which {} has submitted them",
+            "run `gpuvine rerun` as {} on the machine on which the job was submitted",
             job.owner
         )),
     };

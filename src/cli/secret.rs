@@ -18,6 +18,7 @@ use super::terminal::RawMode;
 use crate::api::Code;
 use crate::best_effort;
 use crate::client::job::notify;
+use crate::client::user_folder;
 use crate::model::saved_text::decoded;
 use crate::model::secret::is_ours;
 use crate::model::shell_command::ShellCommand;
@@ -114,9 +115,7 @@ pub(super) fn all() -> Result<Vec<(String, OsString)>, Failure> {
 }
 
 pub(super) fn folder() -> Option<PathBuf> {
-    let path = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let config = path("XDG_CONFIG_HOME").or_else(|| Some(path("HOME")?.join(".config")))?;
-    Some(config.join("gpuvine/secrets"))
+    Some(user_folder("XDG_CONFIG_HOME", ".config")?.join("gpuvine/secrets"))
 }
 
 /// The names of the secrets in a folder, sorted.

@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use super::exit::{Exit, Failure};
 use super::jobs::{nodes, state};
+use super::latest::named_or_latest;
 use super::output::Printer;
 use super::usage;
 use crate::api::client::{Client, Edited};
@@ -15,9 +16,9 @@ use crate::model::text::printable;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  gpuvine show llama")]
 pub(crate) struct Args {
-    /// The job: its name, number, or the start of its id
+    /// The job: its name, number, or the start of its id [default: your latest job]
     #[arg(value_name = "JOB")]
-    job: String,
+    job: Option<String>,
 }
 
 /// All that is known of a job.
@@ -34,7 +35,8 @@ struct Shown {
 }
 
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
-    let find = async |client: &Client| client.find(&args.job).await;
+    let job = named_or_latest(args.job, client, printer).await?;
+    let find = async |client: &Client| client.find(&job).await;
     let (home, found) = client.until_answered(find).await?;
     let job = home.job(&found.id).await?;
     let whole = split_element(&job.id).map_or(job.id.as_str(), |(array, _)| array);
@@ -83,15 +85,18 @@ fn text(Shown { job, revision, edited, gpu_use }: &Shown) -> Vec<String> {
         job.earlier.iter().map(|it| line(&format!("attempt {}", it.attempt), &earlier(it))),
     );
     let nodes = nodes(job);
-    if !nodes.is_empty() {
+    if job.details.running.is_some() {
+        lines.push(line("nodes", &nodes));
+    } else if !nodes.is_empty() {
         // Those of several nodes are below.
-        let gpus = if job.gang.is_some() { String::new() } else { gpus(&job.gpus) };
+        let gpus =
+            if job.gang.is_some() { String::new() } else { messages::on_gpus(job, &job.gpus) };
         let times = times(job.started.as_deref(), job.ended.as_deref());
         let ran = format!("on {nodes}{gpus}{times}");
         lines.push(line(&format!("attempt {}", job.attempt), &ran));
     }
     for (number, task) in job.gang.iter().flat_map(|gang| &gang.tasks).enumerate() {
-        let gpus = gpus(&task.gpus);
+        let gpus = messages::on_gpus(job, &task.gpus);
         let code = task.exit_code.map(|code| format!(", exit code {code}")).unwrap_or_default();
         let told = format!("on {}{gpus}: {}{code}", task.node_name, task.state);
         lines.push(line(&format!("node {number}"), &told));
@@ -105,15 +110,6 @@ fn text(Shown { job, revision, edited, gpu_use }: &Shown) -> Vec<String> {
     lines.extend(some("edited", &edited.as_ref().map(edit_times)));
     lines.extend(revision.iter().flat_map(changes));
     lines
-}
-
-/// For example `, GPUs 1 (A100), 2 (A100)`.
-fn gpus(gpus: &[String]) -> String {
-    match gpus {
-        [] => String::new(),
-        [gpu] => format!(", GPU {gpu}"),
-        gpus => format!(", GPUs {}", gpus.join(", ")),
-    }
 }
 
 fn earlier(attempt: &AttemptView) -> String {

@@ -16,6 +16,7 @@ mod overview;
 mod rows;
 mod screen;
 mod state;
+mod tables;
 mod view;
 
 use std::io::{self, IsTerminal as _};
@@ -102,8 +103,9 @@ pub(crate) async fn run(
             }
         }
     };
-    for job in &state.cancelling {
-        printer.message(&format!("job {job} may not be cancelled yet; check: gpuvine why {job}"));
+    for (job, request) in &state.requests {
+        let done = request.participle();
+        printer.message(&format!("job {job} may not be {done} yet; check: gpuvine why {job}"));
     }
     Ok(exit)
 }

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use futures::future::join_all;
+use futures::future::{join_all, select_all, try_join_all};
 
 use super::exit::{Exit, Failure};
 use super::output::Printer;
-use super::usage;
+use super::{usage, why};
 use crate::api::client::{Client, ClientError, RESTARTS_WITHIN};
 use crate::api::disk::OutputFollower;
 use crate::api::{Code, DeliveryState, JobStatus, JobView, messages};
@@ -15,7 +15,10 @@ use crate::client::progress::Notice;
 use crate::client::results::unnamed::tell_left_files;
 use crate::clock;
 use crate::model::text::printable;
-use crate::model::time::Duration;
+use crate::model::time::{Duration, parse_duration};
+
+/// The exit code after `--timeout`: `EX_TEMPFAIL`. 124 means that a job has reached its own limit.
+const TIMED_OUT: u8 = 75;
 
 /// Shortest time between two requests.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
@@ -28,38 +31,61 @@ const OUTPUT_WITHIN: Duration = Duration::from_mins(30);
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Example:\n  gpuvine wait llama && gpuvine run -- python evaluate.py\n\nThe exit code is that of the job. For several jobs it is 1 if any of them did not succeed."
+    after_help = "Examples:\n  gpuvine wait llama && gpuvine run -- python evaluate.py\n  gpuvine wait --any --timeout 5m small large\n\nThe exit code is that of the job. For several jobs it is 1 if any of them did not succeed. After --timeout it is 75."
 )]
 pub(crate) struct Args {
     /// The jobs: their names, numbers, or the starts of their ids
     #[arg(required = true, value_name = "JOB")]
     jobs: Vec<String>,
-    /// Do not print how well the jobs have used their GPUs, or which files they have left
+    /// Print only how the jobs have ended, without their errors, GPU use and left files
     #[arg(short, long)]
     quiet: bool,
+    /// Return as soon as one of the jobs has ended, and print only that job
+    #[arg(long)]
+    any: bool,
+    /// Stop waiting after this time, e.g. 90s or 5m; the jobs keep running
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    timeout: Option<Duration>,
 }
 
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
-    let jobs = join_all(args.jobs.iter().map(|job| ended(client, job))).await;
-    let jobs = jobs.into_iter().collect::<Result<Vec<JobView>, _>>()?;
+    // A mistake in a name must not hide behind the time limit, or behind a job that has ended.
+    let mut ids = Vec::new();
+    for typed in args.jobs.iter().filter(|_| args.any || args.timeout.is_some()) {
+        ids.push(client.until_answered(async |client| client.find(typed).await).await?.1.id);
+    }
+
+    let give_up_at = args.timeout.map(|limit| clock::now() + limit);
+    let mut ends = std::pin::pin!(ends(&args, client));
+    let (typed, jobs): (Vec<&String>, Vec<JobView>) = tokio::select! {
+        biased;
+        ends = &mut ends => ends?.into_iter().unzip(),
+        () = clock::sleep_until(give_up_at) => {
+            let jobs = try_join_all(ids.iter().map(async |id| client.find(id).await)).await?;
+            let jobs: Vec<JobView> = jobs.into_iter().map(|(_, job)| job).collect();
+            let is_over = |job: &JobView| job.state.is_ended() && !is_downloading(job);
+            if !(jobs.iter().all(is_over) || args.any && jobs.iter().any(is_over)) {
+                printer.value(&jobs, |jobs| lines(jobs))?;
+                printer.message("--timeout has passed; the jobs continue, so you can wait again");
+                return Ok(Exit::Task(TIMED_OUT));
+            }
+            ends.await?.into_iter().unzip()
+        }
+    };
+
     let mut is_complete = true;
-    for (typed, job) in args.jobs.iter().zip(&jobs) {
+    for (typed, job) in typed.into_iter().zip(&jobs) {
         is_complete &= left_elements(typed, job).inspect(|left| printer.message(left)).is_none();
         is_complete &= output_written(client, job, printer).await;
     }
-    printer.value(&jobs, |jobs| {
-        let line = |job: &JobView| {
-            let line = messages::with_reason(&format!("{} {}", job.id, job.state), job);
-            messages::results(job).into_iter().fold(line, |line, told| format!("{line}; {told}"))
-        };
-        jobs.iter().map(|job| printable(&line(job))).collect::<Vec<_>>().join("\n")
-    })?;
+    let diagnosed = why::diagnose(&jobs, client).await;
+    printer.value(&diagnosed, |_| lines(&jobs))?;
     if !args.quiet {
         usage::tell(client, &jobs, printer).await;
         if let [job] = jobs.as_slice() {
             tell_left_files(client, &job.id, printer).await;
         }
-        super::why::suggest_rerun(&jobs, client, printer).await;
+        why::tell(&diagnosed, printer);
     }
     let is_good = |job: &JobView| job.state == JobStatus::Succeeded && !lacks_results(job);
     Ok(match jobs.as_slice() {
@@ -69,6 +95,29 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         jobs if jobs.iter().all(is_good) => Exit::Done,
         _ => Exit::Failed,
     })
+}
+
+/// Waits for all jobs, or with `--any` for the first one. Returns each with the name that was typed.
+async fn ends<'a>(
+    args: &'a Args,
+    client: &Client,
+) -> Result<Vec<(&'a String, JobView)>, ClientError> {
+    let wait = |typed: &'a String| {
+        Box::pin(async move { ended(client, typed).await.map(|job| (typed, job)) })
+    };
+    if args.any {
+        // The command line has at least one job.
+        return Ok(vec![select_all(args.jobs.iter().map(wait)).await.0?]);
+    }
+    join_all(args.jobs.iter().map(wait)).await.into_iter().collect()
+}
+
+fn lines(jobs: &[JobView]) -> String {
+    let line = |job: &JobView| {
+        let line = messages::with_reason(&format!("{} {}", job.id, job.state), job);
+        messages::results(job).into_iter().fold(line, |line, told| format!("{line}; {told}"))
+    };
+    jobs.iter().map(|job| printable(&line(job))).collect::<Vec<_>>().join("\n")
 }
 
 /// Whether results of a job were to come here, and not all have.

@@ -1,7 +1,7 @@
 //! `gpuvine web`: the mesh as a page in a browser.
 //!
 //! [`Server`] serves the page and guards everything else. Requests below `/v1/` go to the daemon
-//! (`daemon.rs`), and those below `/web/` do what `logs`, `ls`, `cp`, `forward` and `cancel` do
+//! (`daemon.rs`), and those below `/web/` do what commands such as `logs`, `cp` and `cancel` do
 //! (`jobs.rs`), or list the services (`services.rs`). The page itself is in `web/page/`; it has no
 //! build step.
 
@@ -26,7 +26,7 @@ use crate::signals::Signals;
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  gpuvine web\n  ssh -t -L 7070:localhost:7070 SERVER gpuvine web --port 7070\n  gpuvine web --port 8265 --url https://hub.example.org/user/ada/proxy/8265/\n\nOpen the link that it prints. Anyone on this machine who has the link can read and cancel your jobs, until you end the command."
+    after_help = "Examples:\n  gpuvine web\n  ssh -t -L 7070:localhost:7070 SERVER gpuvine web --port 7070\n  gpuvine web --port 8265 --url https://hub.example.org/user/ada/proxy/8265/\n\nOpen the link that it prints. Anyone on this machine who has the link can read, cancel and repeat your jobs, until you end the command."
 )]
 pub(crate) struct Args {
     /// Listen on this port of localhost; by default on any free one

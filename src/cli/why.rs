@@ -1,47 +1,87 @@
 //! `gpuvine why`
 
+use futures::future::{OptionFuture, join_all};
+use serde::Serialize;
+
 use super::exit::{Exit, Failure};
+use super::latest::named_or_latest;
 use super::output::Printer;
 use super::stderr;
 use crate::api::client::Client;
 use crate::api::{JobReason, JobStatus, JobView, messages};
-use crate::client::history::advice;
-use crate::client::inference::differences;
+use crate::client::failure::Diagnosis;
 use crate::model::text::printable;
 
-/// Most jobs for which one command names `gpuvine rerun`.
+/// Most jobs whose output one command reads, and for which it prints a hint.
+const DIAGNOSED_MAX: usize = 20;
 const HINTS_MAX: usize = 3;
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  gpuvine why 3f9k")]
+#[command(after_help = "Examples:\n  gpuvine why 3f9k\n  gpuvine why         # your latest job")]
 pub(crate) struct Args {
-    /// The job: its name, number, or the start of its id
+    /// The job: its name, number, or the start of its id [default: your latest job]
     #[arg(value_name = "JOB")]
-    job: String,
+    job: Option<String>,
+}
+
+/// What `--json` prints: the answer of the daemon, and what this command has found out.
+#[derive(Serialize)]
+pub(super) struct Diagnosed<'a, T> {
+    #[serde(flatten)]
+    answer: &'a T,
+    #[serde(flatten)]
+    diagnosis: Diagnosis,
 }
 
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
-    let why = client.at_home(&args.job, async |home, job| home.why(job).await).await?;
+    let job = named_or_latest(args.job, client, printer).await?;
+    let why = client.at_home(&job, async |home, job| home.why(job).await).await?;
     warn_if_expelled(std::slice::from_ref(&why.job), client, printer).await;
-    let exit = printer.value(&why, |why| printable(&why.why))?;
-    suggest_rerun(&[why.job], client, printer).await;
+
+    let diagnosed = Diagnosed { answer: &why, diagnosis: Diagnosis::of(&why.job, client).await };
+    let Diagnosed { diagnosis, .. } = &diagnosed;
+    let exit = printer.value(&diagnosed, |_| match diagnosis.error_line(&why.job) {
+        Some(line) => format!("{}\nlast error line: {}", printable(&why.why), printable(&line)),
+        None => printable(&why.why),
+    })?;
+    if let Some(hint) = diagnosis.hint.as_ref().filter(|_| !printer.json) {
+        stderr::hint(hint);
+    }
     Ok(exit)
 }
 
-/// Says how to repeat the first of these jobs that have failed.
-pub(super) async fn suggest_rerun(jobs: &[JobView], client: &Client, printer: &Printer) {
+/// Adds a diagnosis to the first jobs that have not succeeded.
+pub(super) async fn diagnose<'a>(
+    jobs: &'a [JobView],
+    client: &Client,
+) -> Vec<Diagnosed<'a, JobView>> {
+    let mut failures = 0;
+    let diagnosed = jobs.iter().map(|job| {
+        let has_failed = job.state != JobStatus::Succeeded;
+        failures += usize::from(has_failed);
+        let is_wanted = has_failed && failures <= DIAGNOSED_MAX;
+        async move {
+            let diagnosis = OptionFuture::from(is_wanted.then(|| Diagnosis::of(job, client))).await;
+            Diagnosed { answer: job, diagnosis: diagnosis.unwrap_or_default() }
+        }
+    });
+    join_all(diagnosed).await
+}
+
+/// Prints the error lines of jobs, and the first hints.
+pub(super) fn tell(jobs: &[Diagnosed<'_, JobView>], printer: &Printer) {
     if printer.json {
         return;
     }
-    let mut hints: Vec<String> = Vec::new();
-    for job in jobs.iter().filter(|job| job.state != JobStatus::Succeeded).take(HINTS_MAX) {
-        let hint = match differences::hint(job, client).await {
-            None => advice::after_failure(job, client).await,
-            hint => hint,
-        };
-        hints.extend(hint.filter(|hint| !hints.contains(hint)));
+
+    let mut hints: Vec<&String> = Vec::new();
+    for Diagnosed { answer: job, diagnosis } in jobs {
+        if let Some(line) = diagnosis.error_line(job) {
+            printer.message(&format!("last error line of job {}: {line}", job.id));
+        }
+        hints.extend(diagnosis.hint.as_ref().filter(|hint| !hints.contains(hint)));
     }
-    hints.iter().for_each(|hint| stderr::hint(hint));
+    hints.iter().take(HINTS_MAX).for_each(|hint| stderr::hint(hint));
 }
 
 /// On an expelled machine, all other nodes seem to be down.

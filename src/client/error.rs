@@ -3,9 +3,11 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use rustix::io::Errno;
+
 use crate::api::client::ClientError;
 use crate::api::{ApiError, Code};
-use crate::config::{SYSTEM_DIR, SYSTEM_SOCKET};
+use crate::config::{Paths, SYSTEM_DIR, SYSTEM_SOCKET};
 
 /// What went wrong, and what the user can do about it.
 #[derive(Debug)]
@@ -47,6 +49,17 @@ impl From<ClientError> for Error {
         match error {
             ClientError::Api(error) => error.into(),
             ClientError::ConnectionFailed(_) => Self::because(Code::ConnectionLost, error),
+            // The permissions of a file give EACCES. EPERM comes from a filter of system calls.
+            ClientError::Unreachable { ref socket, ref source }
+                if Errno::from_io_error(source) == Some(Errno::PERM) =>
+            {
+                let told = format!("a sandbox blocks the daemon's socket {}", socket.display());
+                let error = Code::DaemonUnreachable.error(told);
+                Self { kind: ErrorKind::Unreachable, error }.hint(
+                    "its user can allow Unix sockets in the settings of the sandbox; jobs then \
+                     run outside of the sandbox",
+                )
+            }
             ClientError::Unreachable { ref socket, ref source }
                 if source.kind() == std::io::ErrorKind::PermissionDenied =>
             {
@@ -68,6 +81,9 @@ impl From<ClientError> for Error {
             ClientError::Unreachable { ref socket, .. } => {
                 let hint = if socket == Path::new(SYSTEM_SOCKET) && Path::new(SYSTEM_DIR).exists() {
                     "the service of this machine is stopped: start it with `sudo gpuvine start`"
+                } else if is_before_setup(socket) {
+                    "this machine is in no mesh yet: create one with `gpuvine start --new`, join \
+                     one with `gpuvine start --join TICKET`, or try `gpuvine demo`"
                 } else {
                     "start it with `gpuvine start` or `gpuvine up`, or choose another node with \
                      --dir"
@@ -82,6 +98,13 @@ impl From<ClientError> for Error {
             }
         }
     }
+}
+
+/// Whether this is the user's default socket, and no daemon has ever run in the default folder.
+fn is_before_setup(socket: &Path) -> bool {
+    let is_root = rustix::process::geteuid().is_root();
+    let default = Paths::resolve(None, None, &|name| std::env::var_os(name), is_root);
+    default.is_ok_and(|paths| paths.socket == socket && !paths.identity().exists())
 }
 
 /// Whether a socket is that of a daemon without root, which serves only its own user.

@@ -138,16 +138,23 @@ impl Submission {
     }
 
     /// Saves it for the job that the daemon has made of it. A user without a home directory can
-    /// still run jobs, so only a rerun reports a failure.
+    /// still run jobs, so a failure is at most a warning.
     pub(crate) fn save(mut self, job: &JobView, progress: &dyn Progress) {
         self.name.clone_from(&job.name);
         self.time_limit_secs = job.details.time_limit_secs.or(self.time_limit_secs);
         let written = self.write(&job.id);
-        if let (Err(error), Some(old)) = (&written, &self.repeats) {
-            progress.message(&format!(
+        match (&written, &self.repeats) {
+            (Err(error), Some(old)) => progress.message(&format!(
                 "cannot note in {} that job {old} was repeated, so no jobs follow it: {error}",
                 folder().display()
-            ));
+            )),
+            (Err(error), None) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {
+                progress.message(&format!(
+                    "{} is read-only, so `gpuvine rerun` has no record of this job",
+                    folder().display()
+                ));
+            }
+            _ => {}
         }
         best_effort::log("save the submission in", &folder(), written);
 

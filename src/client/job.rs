@@ -1,5 +1,6 @@
 //! One typed description of a job, whichever source or front end it comes from.
 
+mod buckets;
 mod conflicts;
 mod merge;
 pub(crate) mod notify;
@@ -17,6 +18,7 @@ use std::path::PathBuf;
 use bytesize::ByteSize;
 use serde_bytes::ByteBuf;
 
+pub(crate) use self::buckets::check_destination;
 pub(crate) use self::merge::{Merge, merge_fields};
 use self::notify::NotifyOptions;
 use self::output::OutputOptions;
@@ -28,6 +30,7 @@ use crate::api::{ExpectedEnd, SubmitAfter};
 use crate::model::array::Array;
 use crate::model::command_line::Details;
 use crate::model::contact::ContactLimit;
+use crate::model::data::without_keys;
 use crate::model::filter::{Capability, Filter};
 use crate::model::gang::NODES_MAX;
 use crate::model::gpu_spec::GpuSpec;
@@ -215,6 +218,9 @@ pub(crate) struct JobOptions {
     // Whether the job is only explained and not submitted, so that nothing is downloaded for it.
     #[arg(skip)]
     pub(crate) is_explained: bool,
+    // The fields of earlier sources that `rerun --without` unsets.
+    #[arg(skip)]
+    pub(crate) dropped: Vec<String>,
     // The script from standard input, once that has been read.
     #[arg(skip)]
     pub(crate) piped_script: Option<ByteBuf>,
@@ -285,6 +291,7 @@ merge_fields!(JobOptions:
     is_explained piped_script auto no_auto assignments
     fresh upload_max upload_max_of_project deps refresh image entrypoint shm_size env files
     notifications detach tty service pass_key no_retry_on no_temporary only_in_slurm; command
+    ! dropped
 );
 
 /// The default of `--upload-max` for the project.
@@ -304,6 +311,38 @@ impl JobOptions {
     /// The limit on the earlier results that are uploaded, if an option sets one.
     pub(crate) fn results_bytes_max(&self) -> Option<u64> {
         self.upload_max.or(self.upload_max_of_project).map(|max| max.as_u64())
+    }
+
+    /// The options about files, as words of a command line. URLs lack their keys.
+    pub(crate) fn file_options(&self) -> Vec<String> {
+        let text = |path: &PathBuf| match path.to_string_lossy() {
+            url if url.contains("://") => without_keys(&url),
+            path => path.into_owned(),
+        };
+        let with_values: [(&str, Vec<String>); 8] = [
+            ("data", self.data.iter().map(text).collect()),
+            ("deps", self.deps.iter().map(text).collect()),
+            ("error", Vec::from_iter(self.files.error.clone())),
+            ("out", self.out.clone()),
+            ("out-shared", self.out_shared.clone()),
+            ("output", Vec::from_iter(self.files.output.clone())),
+            ("project", self.project.iter().map(text).collect()),
+            ("upload-max", self.upload_max.iter().map(|max| max.as_u64().to_string()).collect()),
+        ];
+        let flags = [
+            ("--auto", self.auto),
+            ("--fresh", self.fresh),
+            ("--no-auto", self.no_auto),
+            ("--no-upload", self.no_upload),
+        ];
+
+        let mut words = Vec::new();
+        for (name, values) in with_values {
+            words.extend(values.iter().map(|value| format!("--{name}={value}")));
+        }
+        words
+            .extend(flags.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| (*flag).to_owned()));
+        words
     }
 
     /// Whether the job gets a copy of the project, if there is one.

@@ -2,6 +2,7 @@
 //! file, and the command line. Each is parsed once, and later ones win.
 
 mod assignments;
+mod first_word;
 mod gpu_packages;
 mod interpreter;
 pub(crate) mod job_file;
@@ -63,7 +64,7 @@ pub(crate) fn complete(
     }
     let mut options = usual;
     options.merge(typed.clone());
-    check_exists(&options)?;
+    first_word::check(&options)?;
     let starts_steps = steps::are_started_by(
         &options.command,
         options.has_several_nodes() || options.names_processes(),
@@ -220,20 +221,6 @@ fn tell_lost(script: &Script, slurm: &SlurmOptions, progress: &dyn Progress) -> 
     }
     script.lines_of_site(&std::env::current_dir()?).iter().for_each(|line| progress.message(line));
     Ok(())
-}
-
-/// Refuses a script that does not exist: no node has it either. A name without a folder may be a
-/// program of the node.
-fn check_exists(args: &JobOptions) -> Result<(), Error> {
-    let Some(path) = args.command.first().map(Path::new) else { return Ok(()) };
-    let is_here = path.components().count() > 1 || path.extension().is_some_and(|it| it == "py");
-    let is_elsewhere = args.chdir.is_some() || args.project.is_some() || args.image.is_some();
-    let starts_here = !is_elsewhere && path.is_relative();
-    if !is_here || !starts_here || args.no_upload || path.exists() {
-        return Ok(());
-    }
-    let told = format!("{} does not exist here", printable(&path.to_string_lossy()));
-    Err(Error::usage(told).hint("for a program of the node, use its whole path"))
 }
 
 /// Whether the command is a file here that a node cannot find: a job starts in a new directory.

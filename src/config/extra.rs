@@ -8,7 +8,8 @@ use super::privacy::{PathSetting, paths};
 use crate::model::time::Duration;
 
 /// The names of the fields of [`Extra`].
-pub(super) const KEYS: [&str; 11] = [
+pub(super) const KEYS: [&str; 12] = [
+    "allow_sandboxes",
     "closed_accounts",
     "hidden_paths",
     "hide_sessions",
@@ -25,6 +26,8 @@ pub(super) const KEYS: [&str; 11] = [
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub(crate) struct Extra {
+    /// Whether programs in sandboxes and containers may use the daemon.
+    pub(crate) allow_sandboxes: bool,
     /// Whether `owner_accounts` includes accounts that cannot log in.
     pub(crate) closed_accounts: bool,
     /// Further paths that the jobs of other users cannot see.

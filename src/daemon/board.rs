@@ -8,6 +8,7 @@ mod events;
 mod jobs;
 mod listed;
 mod pages;
+mod sorting;
 #[cfg(test)]
 mod tests;
 
@@ -23,7 +24,7 @@ use crate::api::mesh::{GpuJob, MeshGpu, MeshNode, MeshView, SilentNode};
 use crate::api::{ApiError, GpuStatus, JobStatus, messages};
 use crate::core::node::snapshot::{NodeSnapshot, NodeStatus, Snapshot};
 use crate::core::scheduler::eligibility::Bookings;
-use crate::model::id::{GpuUuid, NodeId};
+use crate::model::id::{GpuUuid, JobId, NodeId};
 use crate::model::order::Order as _;
 use crate::model::report::{Gpu, LeaseView};
 use crate::model::stream::GpuFigures;
@@ -221,7 +222,15 @@ impl Board {
             self.jobs.shown().filter(|job| is_meant(job.listed_state())).count()
         };
         let mut kept = BTreeMap::new();
+        let mut elements = BTreeMap::new();
         for job in self.jobs.shown().map(|job| &job.view) {
+            let running = job.details.running.iter().filter(|_| job.details.service.is_none());
+            for (task, first, last) in running.flat_map(|running| &running.tasks) {
+                let range =
+                    if first == last { first.to_string() } else { format!("{first}-{last}") };
+                elements.insert(*task, range);
+            }
+
             let gpus = job.details.standing.iter().flat_map(|it| &it.reserved);
             kept.extend(
                 gpus.map(|gpu| (gpu, format!("job {} ({}) of {}", job.id, job.name, job.owner))),
@@ -232,7 +241,7 @@ impl Board {
             jobs_version: self.jobs_version,
             at: format!("{at:.3}"),
             mesh: self.mesh.clone(),
-            nodes: nodes.into_iter().map(|node| self.node(node, &kept, at)).collect(),
+            nodes: nodes.into_iter().map(|node| self.node(node, &kept, &elements, at)).collect(),
             jobs_waiting: self.jobs.shown().filter(|job| job.waits()).count(),
             jobs_running: count(|state| matches!(state, JobStatus::Starting | JobStatus::Running)),
         }
@@ -242,6 +251,7 @@ impl Board {
         &self,
         node: &NodeSnapshot,
         kept: &BTreeMap<&GpuUuid, String>,
+        elements: &BTreeMap<JobId, String>,
         at: WallTime,
     ) -> MeshNode {
         let report = node.report();
@@ -263,6 +273,7 @@ impl Board {
             is_silent: !node.state.is_alive() || contact.is_some_and(|it| it.has_load_failed),
             age_secs: age(contact.and_then(|it| it.load_at), at),
             note: messages::node_problems(report).reduce(|all, next| format!("{all}; {next}")),
+            not_enforced: report.enforced.missing().map(str::to_owned).collect(),
             cpus: report.cpus,
             memory_bytes: report.memory_bytes,
             labels: report.labels.clone(),
@@ -271,7 +282,7 @@ impl Board {
             gpus: node
                 .gpus()
                 .iter()
-                .map(|it| gpu(node, it, load, reserved_for(&it.uuid)))
+                .map(|it| gpu(node, it, load, reserved_for(&it.uuid), elements))
                 .collect(),
         }
     }
@@ -325,6 +336,7 @@ fn gpu(
     gpu: &Gpu,
     load: &[GpuFigures],
     reserved_for: Option<String>,
+    elements: &BTreeMap<JobId, String>,
 ) -> MeshGpu {
     let load = load.iter().find(|load| load.uuid == gpu.uuid);
     let free = load.and_then(|load| load.memory_free_bytes);
@@ -333,6 +345,7 @@ fn gpu(
         id: lease.shown_job().to_string(),
         name: lease.name.clone(),
         owner: lease.owner.clone(),
+        elements: elements.get(&lease.job).cloned(),
         since: format!("{:.3}", lease.since),
         preemptible: lease.terms().is_preemptible(),
         gives_way: lease.terms().gives_way,

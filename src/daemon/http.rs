@@ -62,6 +62,9 @@ const BODY_MAX: usize = 8 * 1024 * 1024;
 /// How long the disk may take to store a change.
 const STORED_WITHIN: Duration = Duration::from_secs(5);
 
+const FOR_SANDBOXES: &str = "to let a sandbox or a container submit jobs, which run outside of it, \
+                             the node's owner can set `allow_sandboxes = true` in config.toml";
+
 /// Shared state of all handlers.
 #[derive(Clone, Debug)]
 pub(super) struct Api {
@@ -238,7 +241,7 @@ pub(super) struct Peer {
     node: Option<NodeId>,
     hangup: Hangup,
     /// Counts the connection of a local user.
-    _client: LocalClient,
+    client: LocalClient,
 }
 
 impl Peer {
@@ -275,15 +278,10 @@ impl Connected<IncomingStream<'_, LocalClients>> for Peer {
         let user = LocalUser {
             uid: client.uid,
             account: None,
-            is_admin: client.uid.is_some_and(|uid| uid == 0 || uid == own),
+            is_admin: !client.is_sandboxed && client.uid.is_some_and(|uid| uid == 0 || uid == own),
             is_contained: client.is_contained,
         };
-        Self {
-            user: User::Local(user),
-            node: None,
-            hangup: Hangup::of(stream.io()),
-            _client: client,
-        }
+        Self { user: User::Local(user), node: None, hangup: Hangup::of(stream.io()), client }
     }
 }
 
@@ -305,7 +303,9 @@ async fn check_client(
     if let Some(home) = elsewhere {
         return of_job::forward(&api, &peer, home, request).await;
     }
-    api.check(&peer.user, Action::UseApi)?;
+    if let Err(refusal) = api.check(&peer.user, Action::UseApi) {
+        return Err(if peer.client.is_sandboxed { refusal.hint(FOR_SANDBOXES) } else { refusal });
+    }
     request.extensions_mut().insert(ConnectInfo(peer));
     Ok(next.run(request).await)
 }
@@ -400,9 +400,11 @@ pub(super) async fn serve(
 ) {
     let remote = member_routes::router(api.clone()).into_make_service_with_connect_info::<Peer>();
     let for_tasks = listen_for_tasks(api.streams.executor.launcher.files.program_folder()).await;
+    let allows_sandboxes = api.streams.executor.launcher.extra.allow_sandboxes;
+    let clients = LocalClients::new(listener, for_tasks, allows_sandboxes);
     let local = router(api).into_make_service_with_connect_info::<Peer>();
     let remote = axum::serve(RemoteClients(remote_clients), remote).into_future();
-    let local = axum::serve(LocalClients::new(listener, for_tasks), local).into_future();
+    let local = axum::serve(clients, local).into_future();
     if let Err(error) = tokio::try_join!(local, remote) {
         tracing::error!(%error, "the local API failed");
     }

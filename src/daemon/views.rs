@@ -53,7 +53,8 @@ pub(super) fn command(job: &JobSnapshot) -> Option<String> {
 /// The names of the nodes of a job's latest attempt.
 pub(super) fn node_names(job: &JobView) -> impl Iterator<Item = &str> {
     let tasks = job.gang.iter().flat_map(|gang| &gang.tasks).map(|task| &task.node_name);
-    job.node_name.iter().chain(tasks).map(String::as_str)
+    let elements = job.details.running.iter().flat_map(|running| &running.nodes);
+    job.node_name.iter().chain(tasks).chain(elements).map(String::as_str)
 }
 
 /// A time with milliseconds.

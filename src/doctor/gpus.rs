@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use super::{Finding, Machine, output};
+use crate::api::messages::gpu_model;
 use crate::clock;
 use crate::config::Config;
 use crate::config::machine::is_wsl;
@@ -99,9 +100,10 @@ fn driver(reading: &Reading, machine: &Machine) -> Vec<Finding> {
     let versions = details.driver_version.iter().zip(&details.cuda_version);
     let versions: String =
         versions.map(|(it, cuda)| format!("; driver {it}, CUDA up to {cuda}")).collect();
+    let model = gpu_model(&first.uuid.0, &first.model);
     let about = match reading.gpus.len() {
-        1 => format!("{}{versions}", first.model),
-        count => format!("{count} GPUs, such as {}{versions}", first.model),
+        1 => format!("{model}{versions}"),
+        count => format!("{count} GPUs, such as {model}{versions}"),
     };
     let broken = |gpu: &Device| {
         // Only the daemon has seen the errors that the driver has reported since its start.

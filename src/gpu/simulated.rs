@@ -7,12 +7,22 @@ use anyhow::{Result, anyhow, ensure};
 
 use super::{Device, Process, Reading};
 use crate::model::card::is_amd;
-use crate::model::id::{GpuUuid, NodeId};
+use crate::model::id::{GpuUuid, NodeId, SIMULATED_GPU};
+use crate::model::shell_command::ShellCommand;
 
 /// Most GPUs that one machine can have.
 const GPUS_MAX: u32 = 64;
 
 const EXAMPLE: &str = "4xA100-80G,2xRTX4090-24G";
+
+/// Programs that ask for details must conclude that there is no driver.
+const NVIDIA_SMI_START: &str = r#"#!/bin/sh
+case "$*" in
+'' | -L | --list-gpus) ;;
+*) echo "nvidia-smi: the GPUs of this node are simulated, so only -L works" >&2; exit 9 ;;
+esac
+[ -n "$GPUVINE_GPUS" ] || { echo "No devices were found"; exit 6; }
+"#;
 
 /// The compute capabilities of well-known models, from NVIDIA's list of CUDA GPUs.
 const CAPABILITIES: [(u16, &[&str]); 12] = [
@@ -106,19 +116,32 @@ impl Simulated {
                 used.iter().filter(|(gpu, _)| *gpu == index).map(|(_, process)| *process).collect();
             let memory = processes.iter().filter_map(|process| process.memory_bytes).sum();
             Device {
-                uuid: GpuUuid(format!("GPU-sim-{owner}-{index}")),
+                uuid: GpuUuid(format!("{SIMULATED_GPU}{owner}-{index}")),
                 index,
                 model: kind.model.clone(),
                 capability: capability(&kind.model),
                 memory_bytes: kind.gib << 30,
                 memory_free_bytes: Some((kind.gib << 30).saturating_sub(memory)),
-                utilization: Some(if processes.is_empty() { 0 } else { 99 }),
+                // A task computes on the CPU, so a utilization of 0 would call it idle.
+                utilization: (!processes.is_empty()).then_some(99),
                 files: Some(Vec::new()),
                 processes,
                 ..Device::default()
             }
         });
         Reading { gpus: gpus.collect(), ..Reading::default() }
+    }
+
+    /// A script that stands in for `nvidia-smi` in tasks: it lists the GPUs of the calling task.
+    pub(crate) fn nvidia_smi(&self, node: NodeId) -> String {
+        let mut script = String::from(NVIDIA_SMI_START);
+        for Device { uuid: GpuUuid(uuid), index, model, .. } in self.read(node, Path::new("")).gpus
+        {
+            let line = format!("GPU {index}: simulated {model} (UUID: {uuid})");
+            let print = ShellCommand::new("printf '%s\\n'").arg(line);
+            script += &format!("case ,$GPUVINE_GPUS, in *,{uuid},*) {print} ;; esac\n");
+        }
+        script
     }
 }
 

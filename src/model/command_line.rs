@@ -143,6 +143,10 @@ pub struct Details {
     /// such nodes, so the record has to say what they were.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) temporary_nodes: Vec<super::id::NodeId>,
+    /// Its options about files, as its user has given them. The words of a command line lack some
+    /// of them, and have what gpuvine has inferred. `None` if they are not known.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) file_options: Option<Vec<String>>,
     /// Set if it is preemptible: the seconds that it has to save its work. All users see this field
     /// and the following ones.
     #[serde(skip_serializing_if = "is_default")]
@@ -151,6 +155,12 @@ pub struct Details {
     pub(crate) interruptions: Option<Interruptions>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) standing: Option<Box<Standing>>,
+    /// For an array or a service: where its elements run now.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) running: Option<Box<RunningElements>>,
+    /// For an element: whether its times are those of a task that also runs other elements.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) shares_task: bool,
     /// What it requires of its nodes besides resources.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "is_default")]
@@ -165,6 +175,18 @@ pub struct Details {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "is_default")]
     pub service: Option<Box<Service>>,
+}
+
+/// The running elements of an array, or the replicas of a service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct RunningElements {
+    /// The names of their nodes.
+    pub(crate) nodes: Vec<String>,
+    /// The number of GPUs that they have together.
+    pub(crate) gpus: usize,
+    /// For some of their tasks: its job, and the indexes of its first and its last element.
+    pub(crate) tasks: Vec<(super::id::JobId, u32, u32)>,
 }
 
 /// What one `srun` has started in a job.
@@ -233,6 +255,8 @@ impl Details {
             grace_secs,
             interruptions,
             standing,
+            running: self.running.clone(),
+            shares_task: self.shares_task,
             requirements: self.requirements,
             service,
             ..Self::default()
@@ -264,6 +288,12 @@ impl Details {
         self.results.clear();
         self.failing_nodes.clear();
         self.unfit = None;
+        self.running = None;
+        self.shares_task = false;
+        let is_too_long = |options: &mut Vec<String>| {
+            options.iter().map(|option| option.len() + 1).sum::<usize>() > BYTES_MAX
+        };
+        self.file_options.take_if(is_too_long);
         self.service = self.public().service;
         (self.interruptions, self.standing) = (None, None);
         self.pipeline = self.pipeline.map(|whole| {

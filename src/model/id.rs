@@ -270,6 +270,9 @@ pub struct SpecHash(#[serde(with = "serde_bytes")] pub [u8; 32]);
 #[serde(transparent)]
 pub struct GpuUuid(pub String);
 
+/// The start of the UUID of each simulated GPU.
+pub(crate) const SIMULATED_GPU: &str = "GPU-sim-";
+
 impl GpuUuid {
     /// Whether it is a MIG slice of a GPU. CUDA finds those only by their UUID, and each process
     /// can use only one.

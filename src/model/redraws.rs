@@ -49,7 +49,7 @@ impl Control {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Line {
     text: Vec<u8>,
     /// The earlier text, over which `text` was written.
@@ -58,7 +58,7 @@ struct Line {
     protected: usize,
     /// The line break, once it was written.
     end: &'static str,
-    /// The number of the piece that has last written text into this line.
+    /// The number of the piece that has last changed the text of this line.
     piece: u64,
 }
 
@@ -79,6 +79,21 @@ impl Line {
     fn size(&self) -> usize {
         self.text.len() + self.covered.len()
     }
+
+    fn into_drawn(mut self) -> DrawnLine {
+        self.uncover();
+        DrawnLine { piece: self.piece, text: self.text, has_end: !self.end.is_empty() }
+    }
+}
+
+/// A line as a terminal would show it now.
+#[derive(Debug)]
+pub(crate) struct DrawnLine {
+    /// The number of the piece that has last changed it.
+    pub(crate) piece: u64,
+    pub(crate) text: Vec<u8>,
+    /// Whether a line break has followed it.
+    pub(crate) has_end: bool,
 }
 
 /// The lines of one output.
@@ -204,6 +219,7 @@ impl Redraws {
         line.text = Vec::new();
         line.covered = Vec::new();
         line.protected = 0;
+        line.piece = self.piece;
         self.backspaces = 0;
         self.is_first_replaced |= self.cursor == 0;
     }
@@ -250,6 +266,33 @@ impl Redraws {
         line.piece = self.piece;
         self.store_styles();
         self.lines[self.cursor].text.extend_from_slice(text);
+    }
+
+    /// The present state of all lines.
+    pub(crate) fn lines(&self) -> impl Iterator<Item = DrawnLine> {
+        self.lines.iter().cloned().map(Line::into_drawn)
+    }
+
+    /// How many lines the program has added at the top, by moving above the first one.
+    pub(crate) const fn lines_added_above(&self) -> usize {
+        self.lines_added_above
+    }
+
+    /// The length of the line with the cursor, in bytes.
+    pub(crate) fn line_len(&self) -> usize {
+        self.lines[self.cursor].text.len() + self.styles.len()
+    }
+
+    /// Removes the first line if it is too far above the cursor for a progress bar to redraw it.
+    pub(crate) fn pop_settled(&mut self) -> Option<DrawnLine> {
+        if self.cursor <= ABOVE_MAX {
+            return None;
+        }
+        let line = self.lines.pop_front()?;
+        self.cursor -= 1;
+        self.text_len -= line.size();
+        self.lines_added_above = ABOVE_MAX;
+        Some(line.into_drawn())
     }
 
     /// Returns each line with the number of its piece. If `more_follows`, the result ends by moving

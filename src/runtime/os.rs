@@ -4,11 +4,12 @@ pub(crate) mod abstract_sockets;
 pub(super) mod account;
 pub(super) mod control_groups;
 pub(super) mod descriptors;
+pub(super) mod load;
 pub(crate) mod mount_table;
 pub(crate) mod open_files;
 pub(super) mod owner;
 pub(super) mod port;
-pub(super) mod processes;
+pub(crate) mod processes;
 pub(super) mod programs;
 
 use crate::model::platform::Architecture;

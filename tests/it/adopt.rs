@@ -59,7 +59,7 @@ async fn a_process_that_uses_a_gpu_becomes_a_job_without_a_restart() {
     assert!(
         told.contains(&format!("process {pid}, "))
             && told.contains("    sh -c")
-            && told.contains("GPU 0 (A100"),
+            && told.contains("GPU 0 (simulated A100"),
         "{told}"
     );
     let told = text(&gpuvine(alpha, &["logs", "old"], b"").await.stderr);

@@ -24,7 +24,7 @@ async fn a_node_without_gpus_runs_on_anothers_and_every_exit_code_comes_back() {
     assert_eq!(code(&output), 7);
     assert_eq!(text(&output.stdout), "alpha 0,1 2\n");
     let told = text(&output.stderr);
-    assert!(told.contains("alpha, GPUs 0 (A100), 1 (A100)"), "{told}");
+    assert!(told.contains("alpha, GPUs 0 (simulated A100), 1 (simulated A100)"), "{told}");
 
     let run = async |command: &[&str]| {
         gpuvine(beta, &[&["run", "-q", "--"], command].concat(), b"").await

@@ -1,13 +1,34 @@
 //! Text for GPUs: why they are not free, and how tasks share them.
 
 use super::{count, gib, list};
+use crate::api::JobView;
 use crate::core::executor::gpu_watch::Condition;
 use crate::core::node::snapshot::{GpuStatus, NodeSnapshot};
 use crate::core::scheduler::placement::is_later_spelling;
 use crate::model::card::{card_memory, is_amd};
 use crate::model::compat::reasons::Fault;
+use crate::model::id::SIMULATED_GPU;
 use crate::model::report::{Gpu, GpuHealth, GpuProcess, Report};
 use crate::model::request::{Best, Need};
+
+/// The model of the GPU with this UUID. A simulated GPU is called so.
+pub(crate) fn gpu_model(uuid: &str, model: &str) -> String {
+    if uuid.starts_with(SIMULATED_GPU) { format!("simulated {model}") } else { model.to_owned() }
+}
+
+/// The end of a sentence about these GPUs of a job, such as `, GPUs 1 (A100), 2 (A100)`.
+pub(crate) fn on_gpus(job: &JobView, gpus: &[String]) -> String {
+    let uuid = job.gpu_uuids.first().map_or("", String::as_str);
+    let name = |gpu: &String| match gpu.split_once(" (") {
+        Some((index, rest)) => format!("{index} ({}", gpu_model(uuid, rest)),
+        None => gpu.clone(),
+    };
+    match gpus {
+        [] => String::new(),
+        [gpu] => format!(", GPU {}", name(gpu)),
+        gpus => format!(", GPUs {}", gpus.iter().map(name).collect::<Vec<_>>().join(", ")),
+    }
+}
 
 /// The part of a GPU that a job gets.
 pub fn share(bytes: u64) -> String {

@@ -8,6 +8,7 @@ use std::process::Stdio;
 
 use futures::future::select_all;
 
+use super::stop::Switch;
 use super::{Forwarded, Ports, listen, pass_on};
 use crate::api::Code;
 use crate::api::client::{Client, FOLLOW_AGAIN, FOLLOWED_FOR};
@@ -63,9 +64,13 @@ pub(super) async fn serve(
             pass_on(&listeners, (client, job), &connect, ended(job, globals, client)).await
         }));
     }
+    let mut switch = Switch::create(job);
     printer.line(&serde_json::to_string(&all).map_err(std::io::Error::other)?)?;
-    // The command line has at least one port.
-    select_all(served).await.0
+    tokio::select! {
+        // The command line has at least one port.
+        (exit, ..) = select_all(served) => exit,
+        () = switch.pressed() => Ok(Exit::Done),
+    }
 }
 
 /// Waits until a job has ended, or its daemon is gone for good.

@@ -61,6 +61,9 @@ pub(super) struct Filter {
     /// Only jobs in this state, e.g. running; can be repeated, or a list: running,waiting
     #[arg(long, short = 't', value_parser = state, value_delimiter = ',', value_name = "STATE")]
     state: Vec<State>,
+    /// Only jobs of this user; implies --all
+    #[arg(short, long, value_name = "USER")]
+    pub(super) user: Option<String>,
     /// Only jobs whose name contains this text
     #[arg(long, value_name = "TEXT")]
     name: Option<String>,
@@ -78,6 +81,7 @@ impl Filter {
         let is_named = |text: &String| job.name.to_lowercase().contains(&text.to_lowercase());
         let ended = job.ended.as_ref().and_then(|at| at.parse::<WallTime>().ok());
         has_state
+            && self.user.as_ref().is_none_or(|user| *user == job.owner)
             && self.name.as_ref().is_none_or(is_named)
             && self.since.is_none_or(|since| ended.is_none_or(|ended| ended >= since))
     }

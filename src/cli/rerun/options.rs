@@ -22,13 +22,43 @@ pub(crate) struct Args {
     /// Repeat all elements of an array, also those that have succeeded
     #[arg(long)]
     pub(super) all: bool,
+    /// Drop these options of the earlier job, e.g. share,node
+    #[arg(long, value_name = "OPTION", value_delimiter = ',', allow_hyphen_values = true)]
+    #[arg(value_parser = field_of_option)]
+    without: Vec<String>,
+    /// Do not ask before repeating a job that was submitted on another machine
+    #[arg(short, long)]
+    pub(super) yes: bool,
     #[command(flatten)]
-    pub(super) options: Overrides,
+    options: Overrides,
+}
+
+impl Args {
+    /// The options of `gpuvine run` that were typed, with those that the user drops.
+    pub(super) fn into_overrides(self) -> run::Args {
+        let Overrides(mut typed) = self.options;
+        typed.job.dropped = self.without;
+        typed
+    }
+}
+
+/// Parses a value of `--without`: the long name of an option, with or without its hyphens.
+fn field_of_option(typed: &str) -> Result<String, String> {
+    let name = typed.trim().trim_start_matches('-');
+    let run = <run::Args as clap::Args>::augment_args(clap::Command::new("run"));
+    let mut options = run.get_arguments();
+    match options.find(|option| option.get_long() == Some(name)) {
+        Some(_) if ["array", "file"].contains(&name) => {
+            Err(format!("a rerun needs its --{name}; submit a new job with `gpuvine run`"))
+        }
+        Some(option) => Ok(option.get_id().to_string()),
+        None => Err(format!("`gpuvine run` has no option --{name}")),
+    }
 }
 
 /// The options of `gpuvine run`, with an optional command.
 #[derive(Debug)]
-pub(super) struct Overrides(pub(super) run::Args);
+struct Overrides(run::Args);
 
 impl clap::FromArgMatches for Overrides {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
@@ -71,20 +101,24 @@ pub(super) fn merged(
         let later = parse(line)?;
         // The user was told at that time.
         let _ = all.job.give_way(&later.job);
-        all.view.no_sync &= !later.view.sync;
-        all.merge(later);
+        add(&mut all, later);
     }
     (all.view.quiet, all.job.detach) = (false, false);
     all.job.give_way(&typed.job).tell(Path::new("the earlier job"), printer, typed.view.quiet);
-    all.view.no_sync &= !typed.view.sync;
-    all.merge(typed);
+    add(&mut all, typed);
     Ok(all)
 }
 
-fn parse(line: &[OsString]) -> Result<run::Args, Failure> {
+fn add(all: &mut run::Args, later: run::Args) {
+    all.view.no_sync &= !later.view.sync;
+    later.job.dropped.iter().for_each(|field| all.view.clear(field));
+    all.merge(later);
+}
+
+pub(super) fn parse(line: &[OsString]) -> Result<run::Args, Failure> {
     match Cli::try_parse_from(line).map(|cli| cli.command) {
         Ok(Command::Run(args) | Command::Submit(args)) => Ok(args),
-        Ok(Command::Rerun(args)) => Ok(args.options.0),
+        Ok(Command::Rerun(args)) => Ok(args.into_overrides()),
         // The error of the parser may show the value of a variable.
         _ => Err(Failure::usage("this version of gpuvine cannot read the job's command line")
             .hint("submit it with `gpuvine run`; `gpuvine show` prints its command")),

@@ -55,7 +55,8 @@ impl Rerun<'_> {
             (typed.view.quiet, typed.job.begin) = (true, earlier.begin);
         }
         let (now, explains) = (typed.job.clone(), typed.view.explain);
-        let after = match now.after.is_empty() {
+        let drops = |field: &str| now.dropped.iter().any(|dropped| dropped == field);
+        let after = match now.after.is_empty() && !drops("after") {
             true => self.awaited(old, earlier).await?,
             false => now.after.clone(),
         };
@@ -83,7 +84,7 @@ impl Rerun<'_> {
             options.array = array.clone().or_else(|| options.array.take());
             options.detach |= (old.detached || detach || options.preemptible) && !options.tty
                 || options.array.is_some();
-            if now.notifications.hidden().is_none() {
+            if now.notifications.hidden().is_none() && !drops("notify") {
                 options.notifications.restore(earlier.notify.as_ref());
             }
             drop_overridden(&mut options.env);
@@ -109,7 +110,9 @@ impl Rerun<'_> {
             job.options.files.open_mode.get_or_insert(OpenMode::Append);
         }
         new.note_variables(job.options.env.iter());
-        self.check_variables(old, (earlier, &new), &job, &now.env)?;
+        if !drops("env") {
+            self.check_variables(old, (earlier, &new), &job, &now.env)?;
+        }
         if earlier.has_input && (job.options.detach || !history::has_input()) {
             let told = format!("{} had standard input, which the new job lacks", describe(old));
             self.printer.message(&told);

@@ -1,18 +1,18 @@
-//! Draws the load of GPUs over time.
+//! Draws the load of GPUs over time, and the CPU and RAM that a job uses.
 
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::Style;
 
 use super::canvas::{
-    BAD, BOLD, FAINT, LEVELS, LOAD, MEMORY, Pen, WARNING, take_left, take_top, width,
+    BAD, BOLD, FAINT, GOOD, LEVELS, LOAD, MEMORY, Pen, WARNING, take_left, take_top, width,
 };
-use crate::api::history::{Curves, History};
+use crate::api::history::{Curves, History, MachineCurves};
 use crate::clock;
 use crate::model::time::WallTime;
 
 /// Narrowest chart.
-const WIDTH_MIN: usize = 36;
+const WIDTH_MIN: usize = 26;
 
 /// The column of the scale.
 const SCALE: usize = 6;
@@ -22,58 +22,71 @@ const GAP_FROM: u64 = 3;
 
 const GIB: f64 = (1_u64 << 30) as f64;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Metric {
-    Utilization,
-    Memory,
-    Power,
-    Temperature,
+/// The values of one GPU or one node, with the time of each in seconds.
+struct Series<'a> {
+    at: &'a [u64],
+    values: Vec<Option<f64>>,
 }
 
-impl Metric {
-    const ALL: [Self; 4] = [Self::Utilization, Self::Memory, Self::Power, Self::Temperature];
-
-    /// The title, the unit and the colour.
-    fn look(self) -> (&'static str, &'static str, Style) {
-        match self {
-            Self::Utilization => ("UTILIZATION", "%", LOAD),
-            Self::Memory => ("MEMORY", "G", MEMORY),
-            Self::Power => ("POWER", "W", WARNING),
-            Self::Temperature => ("TEMPERATURE", "°C", BAD),
-        }
-    }
-
-    fn value(self, gpu: &Curves, point: usize) -> Option<f64> {
-        match self {
-            Self::Utilization => gpu.utilization.get(point)?.map(f64::from),
-            Self::Memory => gpu.memory_used_bytes.get(point)?.map(|bytes| bytes as f64 / GIB),
-            Self::Power => gpu.power_watts.get(point)?.map(f64::from),
-            Self::Temperature => gpu.temperature.get(point)?.map(f64::from),
-        }
-    }
-
-    fn is_known(self, gpus: &[&Curves]) -> bool {
-        gpus.iter().any(|gpu| (0..gpu.at.len()).any(|point| self.value(gpu, point).is_some()))
-    }
-
-    /// The value at the top of a chart.
-    fn top(self, gpus: &[&Curves], highest: f64) -> f64 {
-        let memory = gpus.iter().map(|gpu| gpu.memory_bytes as f64 / GIB).sum::<f64>();
-        match self {
-            Self::Utilization | Self::Temperature => 100.0,
-            Self::Memory => (memory / gpus.len() as f64).max(highest).max(1.0),
-            Self::Power => (highest / 50.0).ceil().max(1.0) * 50.0,
-        }
-    }
+/// What one chart shows: the mean of its series.
+struct Metric<'a> {
+    title: &'static str,
+    unit: &'static str,
+    style: Style,
+    /// What each series belongs to, in the plural.
+    sources: &'static str,
+    series: Vec<Series<'a>>,
+    /// The top of the chart is the first multiple of this value that no point exceeds.
+    top_step: f64,
 }
 
-/// Draws as many charts as fit side by side. Each shows the mean of all GPUs.
+/// The charts that have values, the most useful first.
+fn metrics(history: &History) -> Vec<Metric<'_>> {
+    let gpus: Vec<&Curves> = history.nodes.iter().flat_map(|node| &node.curves).collect();
+    let of_gpus = |(title, unit, style), top_step, values: fn(&Curves) -> Vec<Option<f64>>| {
+        let series = gpus.iter().map(|gpu| Series { at: &gpu.at, values: values(gpu) }).collect();
+        Metric { title, unit, style, sources: "GPUs", series, top_step }
+    };
+    let of_nodes = |(title, unit, style), values: fn(&MachineCurves) -> Vec<Option<f64>>| {
+        let nodes = history.nodes.iter().filter_map(|node| node.machine.as_ref());
+        let series = nodes.map(|node| Series { at: &node.at, values: values(node) }).collect();
+        Metric { title, unit, style, sources: "nodes", series, top_step: 1.0 }
+    };
+    let memory = gpus.iter().map(|gpu| gib(gpu.memory_bytes)).sum::<f64>() / gpus.len() as f64;
+
+    let mut all = vec![
+        of_gpus(("UTILIZATION", "%", LOAD), 100.0, |gpu| numbers(&gpu.utilization)),
+        of_gpus(("MEMORY", "G", MEMORY), memory.max(1.0), |gpu| {
+            gpu.memory_used_bytes.iter().map(|bytes| bytes.map(gib)).collect()
+        }),
+        of_nodes(("CPUS", "", GOOD), |node| {
+            node.cpu_percent.iter().map(|percent| Some(f64::from(*percent) / 100.0)).collect()
+        }),
+        of_nodes(("RAM", "G", MEMORY), |node| {
+            node.memory_bytes.iter().map(|bytes| Some(gib(*bytes))).collect()
+        }),
+        of_gpus(("POWER", "W", WARNING), 50.0, |gpu| numbers(&gpu.power_watts)),
+        of_gpus(("TEMPERATURE", "°C", BAD), 100.0, |gpu| numbers(&gpu.temperature)),
+    ];
+    all.retain(|metric| {
+        metric.series.iter().any(|series| series.values.iter().any(Option::is_some))
+    });
+    all
+}
+
+fn numbers<T: Copy + Into<f64>>(values: &[Option<T>]) -> Vec<Option<f64>> {
+    values.iter().map(|value| value.map(Into::into)).collect()
+}
+
+fn gib(bytes: u64) -> f64 {
+    bytes as f64 / GIB
+}
+
+/// Draws as many charts as fit side by side.
 pub(super) fn draw(buffer: &mut Buffer, mut area: Rect, history: Option<&Result<History, String>>) {
-    let nodes = history.and_then(|it| it.as_ref().ok()).into_iter().flat_map(|it| &it.nodes);
-    let gpus: Vec<&Curves> = nodes.flat_map(|node| &node.curves).collect();
-    let most = (usize::from(area.width) / WIDTH_MIN).max(1);
-    let metrics: Vec<_> =
-        Metric::ALL.into_iter().filter(|it| it.is_known(&gpus)).take(most).collect();
+    let known = history.and_then(|history| history.as_ref().ok());
+    let mut metrics = known.map(metrics).unwrap_or_default();
+    metrics.truncate((usize::from(area.width) / WIDTH_MIN).max(1));
     if metrics.is_empty() {
         let silent = history.and_then(|it| it.as_ref().ok()?.silent.first());
         let told = match (history, silent) {
@@ -88,24 +101,25 @@ pub(super) fn draw(buffer: &mut Buffer, mut area: Rect, history: Option<&Result<
         return;
     }
     let each = usize::from(area.width) / metrics.len();
-    for metric in metrics {
+    for metric in &metrics {
         let mut chart_area = take_left(&mut area, each);
         take_left(&mut chart_area, 1);
         chart_area.width = chart_area.width.saturating_sub(1);
-        chart(buffer, chart_area, &gpus, metric);
+        chart(buffer, chart_area, metric);
     }
 }
 
-fn chart(buffer: &mut Buffer, mut area: Rect, gpus: &[&Curves], metric: Metric) {
-    let times = || gpus.iter().flat_map(|gpu| gpu.at.iter().copied());
+fn chart(buffer: &mut Buffer, mut area: Rect, metric: &Metric<'_>) {
+    let Metric { title, unit, style, sources, ref series, top_step } = *metric;
+    let times = || series.iter().flat_map(|series| series.at.iter().copied());
     let (Some(from), Some(to)) = (times().min(), times().max()) else { return };
     let columns = usize::from(area.width).saturating_sub(SCALE);
-    let values = means(gpus, metric, (from, to), columns);
-    let top = metric.top(gpus, values.iter().flatten().copied().fold(0.0, f64::max));
-    let (title, unit, style) = metric.look();
-    let title = match gpus.len() {
+    let values = means(series, (from, to), columns);
+    let highest = values.iter().flatten().copied().fold(0.0, f64::max);
+    let top = (highest / top_step).ceil().max(1.0) * top_step;
+    let title = match series.len() {
         1 => title.into(),
-        gpus => format!("{title}, mean of {gpus} GPUs"),
+        count => format!("{title}, mean of {count} {sources}"),
     };
     let header = take_top(&mut area, 1);
     Pen::new(buffer, header, 0).label(&title, usize::from(area.width), BOLD);
@@ -145,24 +159,20 @@ fn time_label(secs: u64, period: u64) -> String {
     }
 }
 
-/// For each column, the mean of the GPUs that have a value then.
-fn means(
-    gpus: &[&Curves],
-    metric: Metric,
-    (from, to): (u64, u64),
-    columns: usize,
-) -> Vec<Option<f64>> {
+/// For each column, the mean of the series that have a value then.
+fn means(all: &[Series<'_>], (from, to): (u64, u64), columns: usize) -> Vec<Option<f64>> {
     let column = |at: u64| {
         (at.saturating_sub(from) as f64 / (to - from).max(1) as f64 * columns as f64) as usize
     };
     let mut sums = vec![(0.0, 0.0); columns];
-    for gpu in gpus {
-        let mut steps: Vec<u64> = gpu.at.windows(2).map(|it| it[1].saturating_sub(it[0])).collect();
+    for series in all {
+        let mut steps: Vec<u64> =
+            series.at.windows(2).map(|it| it[1].saturating_sub(it[0])).collect();
         steps.sort_unstable();
         let usual = steps.get(steps.len() / 2).copied().unwrap_or(1);
-        for (point, at) in gpu.at.iter().copied().enumerate() {
-            let Some(value) = metric.value(gpu, point) else { continue };
-            let next = gpu.at.get(point + 1).copied();
+        for (point, at) in series.at.iter().copied().enumerate() {
+            let Some(value) = series.values.get(point).copied().flatten() else { continue };
+            let next = series.at.get(point + 1).copied();
             let next =
                 next.filter(|next| next.saturating_sub(at) <= usual.saturating_mul(GAP_FROM));
             let first = column(at).min(columns.saturating_sub(1));

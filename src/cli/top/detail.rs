@@ -7,16 +7,16 @@ use ratatui::style::Style;
 use super::canvas::{
     BAD, BOLD, FAINT, PLAIN, Pen, WARNING, between, count, secs, take_left, take_top, width, wrap,
 };
-use super::curves;
 use super::gpus::{self, Columns, GpuLine};
 use super::jobs::{expected_start, reason, state_style};
-use super::state::{JobDetail, Page, State};
+use super::state::{JobDetail, Lower, Page, State};
+use super::{curves, tables};
+use crate::api::history::MachineCurves;
 use crate::api::mesh::{MeshGpu, MeshJob, MeshNode};
 use crate::api::{JobStatus, messages};
 use crate::cli::jobs;
 use crate::cli::usage::span;
 use crate::clock;
-use crate::model::stream::Output;
 
 /// The column of the names of facts.
 const NAME: usize = 9;
@@ -30,9 +30,6 @@ const CURVES_MAX: usize = 14;
 
 /// Lines that the log keeps before charts get any.
 const LOG_MIN: usize = 5;
-
-/// The small pane of a log gets a third of the lines, but at least so many with its header.
-const SMALL_MIN: usize = 3;
 
 /// A name, its value, and the style of that.
 type Fact = (&'static str, String, Style);
@@ -51,28 +48,34 @@ pub(super) fn job(buffer: &mut Buffer, mut area: Rect, state: &mut State) {
     pen.text(&detail.target.owner, state.color(&detail.target.owner));
     pen.skip(2).text(&detail.target.id, FAINT);
     if !detail.is_log_only {
-        draw_facts(buffer, &mut area, &job_facts(detail));
+        draw_facts(buffer, &mut area, &job_facts(detail, state));
         let id = &detail.target.id;
         let gpus =
             state.mesh.nodes.iter().flat_map(|node| node.gpus.iter().map(move |it| (node, it)));
         let gpus: Vec<_> = gpus.filter(|(_, gpu)| gpu.jobs.iter().any(|it| it.id == *id)).collect();
         let most = usize::from(area.height) / 3;
         draw_gpus(buffer, &mut area, state, &gpus, most);
-        let has_had_gpus = found.is_some_and(|it| {
-            it.job.started.is_some() && (it.job.gpus_needed > 0 || !it.job.gpus.is_empty())
-        });
+        let has_started = found.is_some_and(|found| found.job.started.is_some());
         let height = usize::from(area.height);
-        if has_had_gpus && height >= CURVES_MIN + LOG_MIN {
+        if has_started && detail.lower == Lower::Log && height >= CURVES_MIN + LOG_MIN {
             let lines = (height * 2 / 5).clamp(CURVES_MIN, CURVES_MAX);
             curves::draw(buffer, take_top(&mut area, lines), state.history());
         }
     }
-    if let Page::Job(detail) = &mut state.page {
-        draw_log(buffer, area, detail);
+
+    if detail.lower == Lower::Processes {
+        return tables::processes(buffer, area, state);
+    }
+    match &mut state.page {
+        Page::Job(detail) if detail.lower == Lower::Elements => {
+            tables::elements(buffer, area, detail)
+        }
+        Page::Job(detail) => draw_log(buffer, area, detail),
+        _ => {}
     }
 }
 
-fn job_facts(detail: &JobDetail) -> Vec<Fact> {
+fn job_facts(detail: &JobDetail, state: &State) -> Vec<Fact> {
     let found = match &detail.job {
         None => return Vec::new(),
         Some(Err(why)) => return vec![("error", why.clone(), BAD)],
@@ -80,25 +83,40 @@ fn job_facts(detail: &JobDetail) -> Vec<Fact> {
     };
     let job = &found.job;
     let place = match (jobs::nodes(job), job.gpus.as_slice()) {
+        (nodes, _) if job.details.running.is_some() => format!("{} on {nodes}", jobs::gpus(job)),
         _ if job.details.service.is_some() => format!("{} for each replica", jobs::gpus(job)),
         _ if job.array.is_some() => format!("{} for each element", jobs::gpus(job)),
         (nodes, _) if nodes.is_empty() => format!("needs {}", jobs::gpus(job)),
         (nodes, _) if job.gang.is_some() => format!("{} on {nodes}", jobs::gpus(job)),
         (nodes, []) => format!("none, on {nodes}"),
-        (nodes, [gpu]) => format!("GPU {gpu} on {nodes}"),
-        (nodes, gpus) => format!("{} on {nodes}", messages::list(gpus)),
+        (nodes, gpus) => format!("{nodes}{}", messages::on_gpus(job, gpus)),
     };
     let is_idle = detail.usage.as_ref().is_some_and(|line| line.starts_with("mostly idle"));
+    let diagnosis = state.diagnoses.get(&job.id);
     let facts = [
         ("why", reason(job), PLAIN),
-        ("hint", detail.hint.clone(), PLAIN),
+        ("error", diagnosis.and_then(|diagnosis| diagnosis.error_line(job)), BAD),
+        ("hint", diagnosis.and_then(|diagnosis| diagnosis.hint.clone()), PLAIN),
         ("time", Some(times(found)), PLAIN),
         ("GPUs", Some(place), PLAIN),
         ("GPU use", detail.usage.clone(), if is_idle { WARNING } else { PLAIN }),
+        ("CPU, RAM", machine_use(state).filter(|_| !job.state.is_ended()), PLAIN),
         ("command", job.command.clone(), PLAIN),
         ("results", messages::results(job), PLAIN),
     ];
     facts.into_iter().filter_map(|(name, value, style)| Some((name, value?, style))).collect()
+}
+
+/// The latest use of all nodes of the open job together, such as `3.5 CPUs, 12 GiB`.
+fn machine_use(state: &State) -> Option<String> {
+    let nodes = &state.history()?.as_ref().ok()?.nodes;
+    let running = nodes.iter().filter(|node| !node.processes.is_empty());
+    let latest =
+        |curves: &MachineCurves| Some((*curves.cpu_percent.last()?, *curves.memory_bytes.last()?));
+    let (percent, bytes) = running
+        .filter_map(|node| latest(node.machine.as_ref()?))
+        .reduce(|sum, node| (sum.0.saturating_add(node.0), sum.1.saturating_add(node.1)))?;
+    Some(format!("{:.1} CPUs, {}", f64::from(percent) / 100.0, tables::memory(bytes)))
 }
 
 /// For example `waited 2m, running for 1h05m, limit 4h00m`.
@@ -188,41 +206,34 @@ fn log_title(detail: &JobDetail) -> String {
     of_task().unwrap_or_else(|| "LOG".into())
 }
 
-/// Draws stdout above stderr. A stream without output has no pane.
 fn draw_log(buffer: &mut Buffer, mut area: Rect, detail: &mut JobDetail) {
     let mut title = log_title(detail);
     let log = &mut detail.log;
-    // Programs draw 80 columns into a pipe. In fewer, their bars wrap and cannot be redrawn.
+    // Programs draw 80 columns into a pipe. In fewer, their bars would wrap.
     let margin = (area.width != 80).into();
     take_left(&mut area, margin);
-    let (header, columns) = (take_top(&mut area, 1), usize::from(area.width).saturating_sub(1));
-    let (large, small) = log.panes();
-    let mut large_area = area;
-    if let Some(small) = small {
-        let height = usize::from(area.height);
-        let most = (height / 3).max(SMALL_MIN).min(height.saturating_sub(1));
-        let lines = (log.stream(small).rows_needed(area.width) + 1).min(most);
-        let is_below = small == Output::Stderr;
-        let mut lower = area;
-        let upper = if is_below { height - lines } else { lines.saturating_sub(1) };
-        let upper = take_top(&mut lower, upper);
-        Pen::new(buffer, take_top(&mut lower, 1), 0).label("stderr", columns, BOLD);
-        large_area = if is_below { upper } else { lower };
-        log.stream(small).draw_small(buffer, if is_below { lower } else { upper });
-        title += ", stdout";
+    let header = take_top(&mut area, 1);
+    log.draw(buffer, area);
+
+    if !log.search.is_empty() {
+        title = format!("{title}, lines with `{}`", log.search);
     }
-    log.stream(large).draw(buffer, large_area);
-    match (log.stream(large).scrolled(), log.note.as_ref().filter(|_| !log.is_empty())) {
+    match (log.scrolled(), log.note.as_ref().filter(|_| !log.is_empty())) {
         (0, None) => {}
         (0, Some(note)) => title = format!("{title}: {note}"),
         (lines, _) => title = format!("{title}: {} below; G follows", count(lines, "line")),
     }
-    if log.stream(large).is_cut {
+    if log.transcript.is_cut {
         title += "; the start is in `gpuvine logs`";
     }
-    Pen::new(buffer, header, 0).label(&title, columns, BOLD);
+    Pen::new(buffer, header, 0).label(&title, usize::from(area.width).saturating_sub(1), BOLD);
+
     if log.is_empty() {
-        let told = log.note.as_deref().unwrap_or("no output yet");
+        let told = match &log.note {
+            _ if !log.search.is_empty() => "no line has this text",
+            Some(note) => note,
+            None => "no output yet",
+        };
         for (line, text) in wrap(told, usize::from(area.width)).iter().enumerate() {
             Pen::new(buffer, area, line).text(text, FAINT);
         }
@@ -243,6 +254,7 @@ pub(super) fn node(buffer: &mut Buffer, mut area: Rect, state: &State, id: &str)
     let facts = [
         ("problem", gpus::silence(state, node).unwrap_or_default(), BAD),
         ("note", node.note.clone().unwrap_or_default(), WARNING),
+        ("limits", messages::not_enforced(&node.not_enforced).unwrap_or_default(), PLAIN),
         ("GPUs", gpus::models(node), PLAIN),
         ("machine", machine, PLAIN),
         ("labels", labels.collect::<Vec<_>>().join(" "), PLAIN),
@@ -251,7 +263,9 @@ pub(super) fn node(buffer: &mut Buffer, mut area: Rect, state: &State, id: &str)
     let gpus: Vec<_> = node.gpus.iter().map(|gpu| (node, gpu)).collect();
     let most = usize::from(area.height);
     draw_gpus(buffer, &mut area, state, &gpus, most);
-    if !gpus.is_empty() && usize::from(area.height) >= CURVES_MIN {
-        curves::draw(buffer, take_top(&mut area, CURVES_MAX), state.history());
+    let lines = (usize::from(area.height) / 2).min(CURVES_MAX);
+    if !gpus.is_empty() && lines >= CURVES_MIN {
+        curves::draw(buffer, take_top(&mut area, lines), state.history());
     }
+    tables::processes(buffer, area, state);
 }

@@ -11,15 +11,18 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::log::{TAIL, tasks};
-use super::state::{Subject, Update};
+use super::state::{Request, Subject, Update};
 use crate::api::attach::Frame;
 use crate::api::client::{Client, ClientError, OutputReader, RESTARTS_WITHIN, Wanted};
 use crate::api::mesh::MeshView;
-use crate::api::messages;
-use crate::cli::{cancel, usage};
-use crate::client::history::advice;
+use crate::api::{JobReason, messages};
+use crate::cli::exit::Failure;
+use crate::cli::{cancel, repeat, usage};
+use crate::client::elements;
+use crate::client::failure::Diagnosis;
+use crate::client::transcript::Transcript;
 use crate::clock;
-use crate::model::stream::{Latest, Output};
+use crate::model::stream::Latest;
 use crate::model::time::Duration;
 
 /// Shortest time between two views of the mesh, and the time before a request is repeated.
@@ -135,23 +138,28 @@ impl Feed {
                 }
                 sleep(SAMPLED_EVERY).await;
             },
-            Subject::Hint(id) => {
-                if let Some(hint) = advice::look_up(&id, &client).await {
-                    self.send(Update::Hint(hint)).await;
-                }
+            Subject::Diagnosis(id, _) => {
+                let diagnosis = Diagnosis::look_up(&id, &client).await;
+                self.send(Update::Diagnosis(id, diagnosis)).await;
             }
-            Subject::Cancel(id) => {
-                let result = match cancel::cancel(&client, &id, false).await {
-                    Ok(job) => Ok(job),
-                    Err(error) => {
-                        let why = explain(&client, &id, error.to_string()).await;
-                        Err(format!("cannot cancel: {why}"))
+            Subject::Request(id, request) => {
+                let result = match change(&client, &id, request).await {
+                    Ok(done) => Ok(done),
+                    Err(failure) => {
+                        let why = explain(&client, &id, failure.error.message).await;
+                        Err(format!("cannot {}: {why}", request.verb()))
                     }
                 };
-                self.send(Update::Cancelled(id, result)).await;
+                self.send(Update::Answered(id, request, result)).await;
             }
+            Subject::Elements(id, rows) => loop {
+                let listed = elements::list(&id, None, rows.clone(), &client).await;
+                let listed = listed.map_err(|error| error.to_string());
+                self.send(Update::Elements(rows.start, listed)).await;
+                sleep(SAMPLED_EVERY).await;
+            },
             Subject::Log(id, task) => {
-                self.send(Update::LogStart).await;
+                self.send(Update::LogStart(Box::default())).await;
                 while let Err(error) = self.log(&id, task).await {
                     let mut told = vec![error.to_string()];
                     if let ClientError::Api(error) = &error {
@@ -214,35 +222,37 @@ impl Feed {
         let index = tasks(&found.job).and_then(|tasks| tasks.get(task));
         let id = index.map_or_else(|| id.to_owned(), |index| format!("{id}.{index}"));
         let mut reader = OutputReader::open(&client, &id, wanted).await?;
-        self.send(Update::LogStart).await;
-        let mut missing = None;
-        let mut has_output = false;
+        self.send(Update::LogStart(Box::new(Transcript::of(reader.job())))).await;
         loop {
-            let frame = reader.next().await?;
-            has_output |= matches!(frame, Frame::Stdout(_) | Frame::Stderr(_));
-            match frame {
-                Frame::Stdout(bytes) => self.send(Update::Log(Output::Stdout, bytes)).await,
-                Frame::Stderr(bytes) => self.send(Update::Log(Output::Stderr, bytes)).await,
-                // The output of an element may begin behind that of others.
-                Frame::OutputStart(start) if found.job.array.is_none() && !has_output => {
-                    for output in Output::ALL.into_iter().filter(|it| start.next.get(*it) > 0) {
-                        self.send(Update::LogCut(output)).await;
-                    }
-                }
-                Frame::Gap(gap) => {
-                    let line = format!("\ngpuvine: {}\n", messages::gap(&gap));
-                    self.send(Update::Log(gap.output, line.into())).await;
-                }
-                Frame::OutputUnavailable(why) => missing = Some(format!("incomplete: {why}")),
-                Frame::Ended(_) => {
-                    let told = missing.unwrap_or_else(|| END.into());
-                    self.send(Update::LogEnd(told)).await;
-                    return Ok(());
-                }
-                _ => {}
+            match reader.next().await? {
+                Frame::Ended(_) => break,
+                frame => self.send(Update::Log(frame)).await,
             }
         }
+        self.send(Update::LogEnd(END.into())).await;
+        Ok(())
     }
+}
+
+/// Makes a request about a job, and says what has happened.
+async fn change(client: &Client, id: &str, request: Request) -> Result<String, Failure> {
+    Ok(match request {
+        Request::Cancel => match cancel::cancel(client, id, false).await? {
+            job if job.state.is_ended() => messages::job_state(&job),
+            _ => format!("cancelling job {id}"),
+        },
+        Request::HoldOrRelease => {
+            let (home, job) = client.find(id).await?;
+            if job.details.held || job.cause == Some(JobReason::Held) {
+                home.release(id).await?;
+                format!("released job {id}")
+            } else {
+                home.hold(id).await?;
+                format!("job {id} is held; H releases it")
+            }
+        }
+        Request::Rerun => format!("repeated as job {}", repeat::rerun(id, client).await?),
+    })
 }
 
 /// Why an action on a job has failed. For the job of another user, the error only says that there

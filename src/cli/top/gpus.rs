@@ -11,7 +11,7 @@ use super::canvas::{
 use super::rows::is_broken;
 use super::state::{Pane, State};
 use crate::api::mesh::{GpuJob, MeshGpu, MeshNode};
-use crate::api::{GpuStatus, NodeStatus};
+use crate::api::{GpuStatus, NodeStatus, messages};
 use crate::cli::usage::span;
 use crate::clock;
 
@@ -166,6 +166,7 @@ pub(super) fn models(node: &MeshNode) -> String {
     let same = |a: &MeshGpu, b: &MeshGpu| a.model == b.model && a.memory_bytes == b.memory_bytes;
     let group = |gpus: &[MeshGpu]| {
         let model = gpus[0].model.trim_start_matches("NVIDIA ").trim_start_matches("GeForce ");
+        let model = messages::gpu_model(&gpus[0].uuid, model);
         let size = format!("{:.0}G", gpus[0].memory_bytes as f64 / GIB);
         match gpus[0].memory_bytes == 0 || model.contains(&size) {
             true => format!("{}× {model}", gpus.len()),
@@ -324,11 +325,12 @@ impl GpuLine<'_> {
 
     fn holder(&self, pen: &mut Pen<'_>, job: &GpuJob) {
         let (columns, now) = (self.columns, Some(clock::wall().secs()));
+        let name = job.label();
         let (name, style) = match self.gpu.state {
             state if is_broken(self.gpu) => (format!("{state}: {}", job.name), BAD),
             _ if job.gives_way => (format!("preempted: {}", job.name), self.style(WARNING)),
-            _ if job.preemptible => (format!("{} (preemptible)", job.name), self.style(PLAIN)),
-            _ => (job.name.clone(), self.style(PLAIN)),
+            _ if job.preemptible => (format!("{name} (preemptible)"), self.style(PLAIN)),
+            _ => (name, self.style(PLAIN)),
         };
         pen.left(&name, columns.job, if self.is_selected { SELECTED } else { style }).skip(2);
         pen.left(&job.owner, columns.user, self.style(self.state.color(&job.owner)));

@@ -1,7 +1,7 @@
 //! What the keys do.
 
 use super::keys::Key;
-use super::state::{JobDetail, Mode, Page, Pane, State, Target};
+use super::state::{JobDetail, Lower, Mode, ORDERS, Page, Pane, Request, State, Target};
 use crate::cli::exit::Exit;
 use crate::cli::terminal;
 
@@ -25,7 +25,7 @@ pub(super) fn on_keys(state: &mut State, keys: &[Key]) -> Option<Action> {
     for key in keys {
         let action = on_key(state, *key);
         // Pasted text must not answer a question that the user has not seen.
-        if action.is_some() || matches!(state.mode, Mode::ConfirmCancel(_)) {
+        if action.is_some() || matches!(state.mode, Mode::Confirm(..)) {
             return action;
         }
     }
@@ -45,26 +45,31 @@ fn on_key(state: &mut State, key: Key) -> Option<Action> {
                 state.mode = Mode::Help(first.saturating_add_signed(lines));
             }
         }
-        (Key::Char('y' | 'Y'), Mode::ConfirmCancel(job)) => {
-            state.tell(Ok(format!("asking to cancel job {}", job.id)));
-            state.cancelling.insert(job.id);
-        }
-        (_, Mode::ConfirmCancel(_)) => {}
+        (Key::Char('y' | 'Y'), Mode::Confirm(request, job)) => ask(state, request, job),
+        (_, Mode::Confirm(..)) => {}
     }
     None
+}
+
+fn ask(state: &mut State, request: Request, job: Target) {
+    state.tell(Ok(format!("asking to {} job {}", request.verb(), job.id)));
+    state.requests.insert((job.id, request));
 }
 
 fn on_filter_key(state: &mut State, key: Key) {
     if !matches!(key, Key::Enter | Key::Escape | Key::Up | Key::Down | Key::Tab) {
         state.mode = Mode::Filter;
     }
+    let filter = state.edited_filter();
     match key {
-        Key::Char(letter) if state.filter.chars().count() < FILTER_MAX => state.filter.push(letter),
-        Key::Backspace => _ = state.filter.pop(),
-        Key::Escape | Key::Ctrl('u') => state.filter.clear(),
+        Key::Char(letter) if filter.chars().count() < FILTER_MAX => filter.push(letter),
+        Key::Backspace => _ = filter.pop(),
+        Key::Escape | Key::Ctrl('u') => filter.clear(),
         _ => return,
     }
-    state.on_filter();
+    if matches!(state.page, Page::Overview) {
+        state.on_filter();
+    }
 }
 
 /// How many lines a key moves down.
@@ -84,11 +89,26 @@ fn movement(key: Key, page: usize) -> Option<isize> {
 fn on_page_key(state: &mut State, key: Key) -> Option<Action> {
     match (key, state.target()) {
         (Key::Char('?' | 'h'), _) => state.mode = Mode::Help(0),
-        (Key::Char('l' | 's' | 'c'), None) => state.tell(Err("select a job first".into())),
+        (Key::Char('l' | 's' | 'c' | 'r' | 'H'), None) => {
+            state.tell(Err("select a job first".into()))
+        }
         (Key::Char('s'), Some(job)) => return Some(Action::Shell(job)),
-        (Key::Char('c'), Some(job)) => state.mode = Mode::ConfirmCancel(job),
+        (Key::Char('c'), Some(job)) => state.mode = Mode::Confirm(Request::Cancel, job),
+        (Key::Char('H'), Some(job)) => ask(state, Request::HoldOrRelease, job),
+        (Key::Char('r'), Some(mut job)) => {
+            if let Page::Job(detail) = &state.page
+                && let Some(index) = detail.selected_element()
+            {
+                job.id = format!("{}.{index}", job.id);
+            }
+            state.mode = Mode::Confirm(Request::Rerun, job);
+        }
         (_, job) => match &mut state.page {
             Page::Overview => return on_overview_key(state, key, job),
+            Page::Job(detail) if key == Key::Char('/') => {
+                detail.lower = Lower::Log;
+                state.mode = Mode::Filter;
+            }
             Page::Job(detail) => {
                 if on_job_key(detail, key) {
                     state.page = Page::Overview;
@@ -109,19 +129,39 @@ fn is_back(key: Key) -> bool {
 fn on_job_key(detail: &mut JobDetail, key: Key) -> bool {
     let page = usize::from(terminal::size().rows).saturating_sub(PAGE_MARGIN);
     match (key, movement(key, page)) {
+        (_, Some(rows)) if detail.lower == Lower::Elements => {
+            let last = detail.tasks().map_or(0, |tasks| tasks.len().saturating_sub(1) as usize);
+            let cursor = &mut detail.element_cursor;
+            cursor.selected = cursor.selected.saturating_add_signed(rows).min(last);
+        }
         (_, Some(lines)) => detail.log.scroll(lines),
+        (Key::Char('l'), _) if detail.lower != Lower::Log => detail.lower = Lower::Log,
         (Key::Char('l'), _) => detail.is_log_only = !detail.is_log_only,
-        (Key::Char('e'), _) => detail.log.is_swapped = !detail.log.is_swapped,
+        (Key::Char('e'), _) if detail.is_array() => toggle(detail, Lower::Elements),
+        (Key::Char('p'), _) => toggle(detail, Lower::Processes),
+        (Key::Enter, _) if detail.lower == Lower::Elements => {
+            let selected = detail.selected_element().zip(detail.tasks());
+            if let Some(position) = selected.and_then(|(index, tasks)| tasks.position(index)) {
+                detail.task = position;
+                detail.lower = Lower::Log;
+            }
+        }
         (Key::Tab | Key::BackTab, _) => {
             let all = detail.tasks().map_or(1, |tasks| tasks.len().max(1));
             detail.task = (detail.task + if key == Key::Tab { 1 } else { all - 1 }) % all;
         }
         (Key::Enter, _) => (detail.is_log_only, detail.is_opened) = (false, true),
         _ if !is_back(key) => {}
+        _ if detail.lower != Lower::Log => detail.lower = Lower::Log,
+        (Key::Escape, _) if !detail.log.search.is_empty() => detail.log.search.clear(),
         _ if detail.is_log_only && detail.is_opened => detail.is_log_only = false,
         _ => return true,
     }
     false
+}
+
+fn toggle(detail: &mut JobDetail, lower: Lower) {
+    detail.lower = if detail.lower == lower { Lower::Log } else { lower };
 }
 
 fn on_overview_key(state: &mut State, key: Key, job: Option<Target>) -> Option<Action> {
@@ -145,6 +185,10 @@ fn on_overview_key(state: &mut State, key: Key, job: Option<Target>) -> Option<A
                 state.toggled.insert(id);
             }
             state.on_folded();
+        }
+        (Key::Char('o'), ..) => {
+            state.order = (state.order + 1) % ORDERS.len();
+            state.tell(Ok(format!("jobs are sorted by {}", ORDERS[state.order].1)));
         }
         (Key::Char('v'), ..) => {
             state.is_folded = !state.is_folded;

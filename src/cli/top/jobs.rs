@@ -10,13 +10,16 @@ use super::canvas::{
 use super::gpus::scrollbar;
 use super::state::{Pane, State};
 use crate::api::mesh::{JobPage, MeshJob};
-use crate::api::{JobStatus, JobView};
+use crate::api::{JobReason, JobStatus, JobView};
 use crate::cli::jobs;
 use crate::cli::usage::span;
 use crate::clock;
 
 /// In a narrower queue, the reason of a job has a line of its own.
 const REASON_BESIDE_FROM: u16 = 150;
+
+/// A narrower list leaves out columns for the sake of the reasons.
+const ALL_COLUMNS_FROM: u16 = 100;
 
 /// A queue with fewer lines shows more jobs rather than their reasons, unless all fit.
 const REASON_BELOW_FROM: usize = 6;
@@ -134,9 +137,19 @@ struct Table {
 }
 
 impl Table {
-    fn new(state: &State, pane: Pane, area: Rect) -> Self {
+    fn new(state: &State, pane: Pane, area: Rect, lines_of_job: usize) -> Self {
         let shown = Column::of(pane).iter().filter(|(_, from)| area.width >= *from);
-        let columns: Vec<Column> = shown.map(|(column, _)| *column).collect();
+        let mut columns: Vec<Column> = shown.map(|(column, _)| *column).collect();
+        // In a narrow list, why a job waits or has failed matters more than these columns.
+        let is_narrow = area.width < ALL_COLUMNS_FROM;
+        match pane {
+            Pane::Queue if is_narrow && lines_of_job == 1 => columns.truncate(1),
+            Pane::Ended if is_narrow => {
+                columns.retain(|column| matches!(column, Column::Ago | Column::State))
+            }
+            _ => {}
+        }
+
         let layouts = columns.iter().map(|column| column.layout());
         let fixed: usize =
             layouts.map(|(_, width, is_right)| width + 2 - usize::from(is_right)).sum();
@@ -146,7 +159,8 @@ impl Table {
         let user = user.min(usize::from(area.width) / 7).max(4);
         let name = all().map(|job| width(jobs::name(job))).max().unwrap_or(0) + POSITION;
         let room = usize::from(area.width).saturating_sub(fixed + user + 3);
-        Self { name: name.clamp(18, 36).min(room), user, columns }
+        let name_max = (usize::from(area.width) / 4).clamp(18, 36);
+        Self { name: name.clamp(18, name_max).min(room), user, columns }
     }
 }
 
@@ -156,7 +170,7 @@ pub(super) fn draw(buffer: &mut Buffer, mut area: Rect, state: &mut State, pane:
     let header = take_top(&mut area, 1);
     let (lines, len) = (usize::from(area.height), state.len(pane));
     let visible = state.cursors[pane as usize].show(len, lines / each);
-    let (state, table) = (&*state, Table::new(state, pane, area));
+    let (state, table) = (&*state, Table::new(state, pane, area, each));
     let selected = (state.focus == pane).then_some(state.cursors[pane as usize].selected);
     let mut pen = Pen::new(buffer, header, 0);
     draw_header(pen.skip(1), state, pane, (!visible.is_empty()).then_some(&table));
@@ -193,7 +207,7 @@ pub(super) fn draw(buffer: &mut Buffer, mut area: Rect, state: &mut State, pane:
         }
         if pen.room() > 12 {
             let room = pen.room() - 3;
-            pen.skip(2).left(&remark(entry), room, FAINT);
+            pen.skip(2).left(&remark(entry, state), room, FAINT);
         }
     }
     scrollbar(buffer, area, &visible, len);
@@ -216,8 +230,15 @@ fn local_time(word: &str) -> Option<String> {
 }
 
 /// Why a job waits or has failed, or what is unusual about it.
-fn remark(entry: &MeshJob) -> String {
+fn remark(entry: &MeshJob, state: &State) -> String {
     let job = &entry.job;
+    let diagnosis = state.diagnoses.get(&job.id).filter(|_| job.state.is_ended());
+    if let Some(line) = diagnosis.and_then(|diagnosis| diagnosis.error_line(job)) {
+        // A time limit or a lack of memory says more than the line at which it has hit the job.
+        if !job.cause.as_ref().is_some_and(JobReason::is_from_node) {
+            return line;
+        }
+    }
     match reason(job).filter(|reason| *reason != job.state.to_string()) {
         Some(reason) => reason.strip_prefix("waits: ").unwrap_or(&reason).into(),
         None if job.array.is_some() && !job.state.is_ended() => jobs::state(job),

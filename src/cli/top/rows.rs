@@ -138,7 +138,7 @@ impl Totals {
                     *users.entry(&job.owner).or_default() += 1;
                 }
                 for job in &gpu.jobs {
-                    totals.job_width = totals.job_width.max(width(&job.name));
+                    totals.job_width = totals.job_width.max(width(&job.label()));
                     totals.user_width = totals.user_width.max(width(&job.owner));
                 }
             }

@@ -3,18 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use bytes::Bytes;
 use ratatui::style::{Color, Style};
 
 use super::canvas::{PLAIN, USERS};
 use super::log::{self, Log};
 use super::rows::{self, Row, Totals};
+use crate::api::JobView;
+use crate::api::attach::Frame;
 use crate::api::history::{History, HistoryQuery};
 use crate::api::mesh::{JobPage, JobsQuery, MeshJob, MeshNode, MeshView};
-use crate::api::{JobView, messages};
+use crate::client::elements::Elements;
+use crate::client::failure::{Diagnosis, has_failed_task};
+use crate::client::transcript::Transcript;
 use crate::clock;
 use crate::model::array::Indexes;
-use crate::model::stream::Output;
 use crate::model::time::{Duration, Instant};
 
 /// Most jobs in a list: one page of the API. A filter finds the others.
@@ -28,6 +30,23 @@ const UNFOLDED_MAX: usize = 128;
 
 /// Most users whose colour is remembered.
 const COLORED_MAX: usize = 4_096;
+
+/// The values of the API's `sort` that the key `o` goes through, and what they mean.
+pub(super) const ORDERS: [(Option<&str>, &str); 6] = [
+    (None, "time and place in the queue"),
+    (Some("name"), "name"),
+    (Some("owner"), "user"),
+    (Some("-gpus"), "GPUs"),
+    (Some("node"), "node"),
+    (Some("state"), "state"),
+];
+
+/// The table of elements is loaded in parts that begin at multiples of this row.
+const ELEMENTS_STEP: usize = 20;
+
+/// Most failed jobs of a list whose output is read at once, and whose error is remembered.
+const DIAGNOSED_MAX: usize = 12;
+const DIAGNOSES_MAX: usize = 2 * LISTED_MAX;
 
 /// Points of a curve.
 const POINTS: usize = 240;
@@ -86,15 +105,52 @@ impl fmt::Display for Target {
     }
 }
 
+/// The lower part of the page of a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lower {
+    Log,
+    Elements,
+    Processes,
+}
+
+/// A change of a job that the user asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Request {
+    Cancel,
+    HoldOrRelease,
+    Rerun,
+}
+
+impl Request {
+    pub(super) const fn verb(self) -> &'static str {
+        match self {
+            Self::Cancel => "cancel",
+            Self::HoldOrRelease => "hold or release",
+            Self::Rerun => "rerun",
+        }
+    }
+
+    pub(super) const fn participle(self) -> &'static str {
+        match self {
+            Self::Cancel => "cancelled",
+            Self::HoldOrRelease => "held or released",
+            Self::Rerun => "repeated",
+        }
+    }
+}
+
 /// The page of one job.
 pub(super) struct JobDetail {
     pub(super) target: Target,
     /// `None` until the daemon has answered.
     pub(super) job: Option<Result<MeshJob, String>>,
     pub(super) usage: Option<String>,
-    /// How to repeat the job, if it has failed.
-    pub(super) hint: Option<String>,
     pub(super) log: Log,
+    /// What the lower part of the page shows.
+    pub(super) lower: Lower,
+    /// The rows of the table of elements from a multiple of [`ELEMENTS_STEP`] on.
+    pub(super) elements: Option<(usize, Result<Elements, String>)>,
+    pub(super) element_cursor: Cursor,
     /// Whose log it is: a position in [`Self::tasks`].
     pub(super) task: u32,
     /// Whether the log fills the page, and whether the user came to it from the rest of the page.
@@ -105,8 +161,29 @@ pub(super) struct JobDetail {
 impl JobDetail {
     /// `is_opened` is false for a page that shows only the log.
     pub(super) fn new(target: Target, is_opened: bool) -> Self {
-        let (log, is_log_only) = (Log::default(), !is_opened);
-        Self { target, job: None, usage: None, hint: None, log, task: 0, is_log_only, is_opened }
+        Self {
+            target,
+            job: None,
+            usage: None,
+            log: Log::default(),
+            lower: Lower::Log,
+            elements: None,
+            element_cursor: Cursor::default(),
+            task: 0,
+            is_log_only: !is_opened,
+            is_opened,
+        }
+    }
+
+    pub(super) fn is_array(&self) -> bool {
+        self.view().is_some_and(|job| job.array.is_some() && job.details.service.is_none())
+    }
+
+    /// The index of the element that is selected in the table.
+    pub(super) fn selected_element(&self) -> Option<u32> {
+        let (first, rows) = self.elements.as_ref().filter(|_| self.lower == Lower::Elements)?;
+        let row = self.element_cursor.selected.checked_sub(*first)?;
+        Some(rows.as_ref().ok()?.elements.get(row)?.index)
     }
 
     pub(super) fn view(&self) -> Option<&JobView> {
@@ -134,7 +211,7 @@ pub(super) enum Mode {
     Filter,
     /// With the first line that is visible.
     Help(usize),
-    ConfirmCancel(Target),
+    Confirm(Request, Target),
 }
 
 /// Something that is requested from the daemon for as long as the state needs it.
@@ -146,8 +223,11 @@ pub(super) enum Subject {
     // These have the id of a job.
     Job(String),
     Usage(String),
-    Hint(String),
-    Cancel(String),
+    /// Also says whether the job has ended, because its hint changes then.
+    Diagnosis(String, bool),
+    Request(String, Request),
+    /// Also has the rows of the table.
+    Elements(String, std::ops::Range<usize>),
     /// Also has [`JobDetail::task`].
     Log(String, u32),
 }
@@ -159,12 +239,11 @@ pub(super) enum Update {
     History(HistoryQuery, Result<History, String>),
     Job(Result<MeshJob, String>),
     Usage(String),
-    Hint(String),
-    Cancelled(String, Result<JobView, String>),
-    LogStart,
-    Log(Output, Bytes),
-    /// The log does not begin with the first line of this stream.
-    LogCut(Output),
+    Diagnosis(String, Diagnosis),
+    Answered(String, Request, Result<String, String>),
+    Elements(usize, Result<Elements, String>),
+    LogStart(Box<Transcript>),
+    Log(Frame),
     LogEnd(String),
 }
 
@@ -191,8 +270,12 @@ pub(super) struct State {
     pub(super) toggled: BTreeSet<String>,
     /// Whether the last picture of the overview had room for curves.
     pub(super) has_curves: bool,
-    /// The ids of the jobs whose cancellation the daemon has not answered yet.
-    pub(super) cancelling: BTreeSet<String>,
+    /// The requests that the daemon has not answered yet, each with the id of its job.
+    pub(super) requests: BTreeSet<(String, Request)>,
+    /// Why the jobs have failed that were shown, by their ids.
+    pub(super) diagnoses: BTreeMap<String, Diagnosis>,
+    /// The order of the lists of jobs: a position in [`ORDERS`].
+    pub(super) order: usize,
     message: Option<(Result<String, String>, Instant)>,
     colors: BTreeMap<String, u8>,
 }
@@ -216,7 +299,9 @@ impl State {
             filter,
             toggled: BTreeSet::new(),
             has_curves: false,
-            cancelling: BTreeSet::new(),
+            requests: BTreeSet::new(),
+            diagnoses: BTreeMap::new(),
+            order: 0,
             message: None,
             colors: BTreeMap::new(),
         };
@@ -276,6 +361,7 @@ impl State {
             state: Some(states.into()),
             text: Some(self.filter.trim().to_owned()).filter(|text| !text.is_empty()),
             limit: Some(limit.min(LISTED_MAX)),
+            sort: ORDERS[self.order].0.map(Into::into),
             ..JobsQuery::default()
         }
     }
@@ -292,7 +378,7 @@ impl State {
     /// What the page needs from the daemon.
     pub(super) fn subjects(&self) -> Vec<Subject> {
         let mut subjects = vec![Subject::Mesh];
-        subjects.extend(self.cancelling.iter().cloned().map(Subject::Cancel));
+        subjects.extend(self.requests.iter().map(|(id, what)| Subject::Request(id.clone(), *what)));
         let history = Subject::History(self.history_query());
         match &self.page {
             Page::Overview => {
@@ -302,15 +388,31 @@ impl State {
                     subjects.push(Subject::Jobs(pane, self.query(pane, limit)));
                 }
                 subjects.extend(self.has_curves.then_some(history));
+
+                let Cursor { first, visible, .. } = self.cursors[Pane::Ended as usize];
+                let shown = self.jobs(Pane::Ended).iter().skip(first).take(visible);
+                let unexplained = shown.filter(|MeshJob { job, may_access, .. }| {
+                    *may_access && has_failed_task(job) && !self.diagnoses.contains_key(&job.id)
+                });
+                let ids = unexplained.take(DIAGNOSED_MAX).map(|entry| entry.job.id.clone());
+                subjects.extend(ids.map(|id| Subject::Diagnosis(id, true)));
             }
             Page::Node(_) => subjects.push(history),
             Page::Job(detail) => {
                 let id = || detail.target.id.clone();
                 subjects.push(Subject::Job(id()));
-                if !detail.is_log_only {
+                if !detail.is_log_only || detail.lower == Lower::Processes {
                     subjects.extend([history, Subject::Usage(id())]);
-                    let has_ended = detail.view().is_some_and(|job| job.state.is_ended());
-                    subjects.extend(has_ended.then(|| Subject::Hint(id())));
+                }
+                let has_ended = detail.view().is_some_and(|job| job.state.is_ended());
+                if has_ended || detail.view().is_some_and(has_failed_task) {
+                    subjects.push(Subject::Diagnosis(id(), has_ended));
+                }
+                if detail.lower == Lower::Elements {
+                    let Cursor { first, visible, .. } = detail.element_cursor;
+                    let start = first - first % ELEMENTS_STEP;
+                    let end = (first + visible.max(1)).next_multiple_of(ELEMENTS_STEP);
+                    subjects.push(Subject::Elements(id(), start..end));
                 }
                 let task = detail.view().and_then(log::replicas).unwrap_or(detail.task);
                 subjects.push(Subject::Log(id(), task));
@@ -325,19 +427,23 @@ impl State {
             (Update::Mesh(Err(why)), _) => self.trouble = Some(why),
             (Update::Jobs(pane, list), _) => self.on_jobs(pane, list),
             (Update::History(query, history), _) => self.history = Some((query, history)),
-            (Update::Cancelled(id, result), _) => {
-                self.cancelling.remove(&id);
-                self.tell(result.map(|job| match job.state.is_ended() {
-                    true => messages::job_state(&job),
-                    false => format!("cancelling job {id}"),
-                }));
+            (Update::Answered(id, request, result), _) => {
+                self.requests.remove(&(id, request));
+                self.tell(result);
+            }
+            (Update::Diagnosis(id, diagnosis), _) => {
+                if self.diagnoses.len() >= DIAGNOSES_MAX {
+                    self.diagnoses.clear();
+                }
+                self.diagnoses.insert(id, diagnosis);
             }
             (Update::Job(job), Page::Job(detail)) => detail.job = Some(job),
             (Update::Usage(line), Page::Job(detail)) => detail.usage = Some(line),
-            (Update::Hint(hint), Page::Job(detail)) => detail.hint = Some(hint),
-            (Update::LogStart, Page::Job(detail)) => detail.log.clear(),
-            (Update::Log(to, bytes), Page::Job(detail)) => detail.log.stream(to).push(&bytes),
-            (Update::LogCut(of), Page::Job(detail)) => detail.log.stream(of).is_cut = true,
+            (Update::Elements(first, rows), Page::Job(detail)) => {
+                detail.elements = Some((first, rows));
+            }
+            (Update::LogStart(transcript), Page::Job(detail)) => detail.log.restart(*transcript),
+            (Update::Log(frame), Page::Job(detail)) => detail.log.transcript.add(&frame),
             (Update::LogEnd(why), Page::Job(detail)) => detail.log.note = Some(why),
             // The user has left the job's page.
             _ => {}
@@ -402,6 +508,14 @@ impl State {
         let node = selected.map(|row| row.key(&self.mesh).0);
         let index = self.rows.iter().position(|row| Some(row.key(&self.mesh).0) == node);
         self.cursors[Pane::Gpus as usize].follow(index, self.rows.len());
+    }
+
+    /// The text that the user edits after `/`: the search of a log, or the filter of the lists.
+    pub(super) fn edited_filter(&mut self) -> &mut String {
+        match &mut self.page {
+            Page::Job(detail) => &mut detail.log.search,
+            Page::Overview | Page::Node(_) => &mut self.filter,
+        }
     }
 
     /// Begins all lists at their tops after the filter has changed.

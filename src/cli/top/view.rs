@@ -6,28 +6,31 @@ use ratatui::layout::Rect;
 use super::canvas::{
     ACCENT, BAD, BOLD, FAINT, GOOD, PLAIN, Pen, SELECTED, WARNING, cells, count, take_top, width,
 };
-use super::state::{Mode, Page, Pane, State};
+use super::state::{Lower, Mode, Page, Pane, Request, State};
 use super::{detail, gpus, jobs, overview};
 use crate::api::messages;
 use crate::cli::usage::span;
 use crate::clock;
-use crate::model::stream::Output;
 
 /// From these heights, the top has a bar of the users, and then an empty line.
 const USERS_FROM: u16 = 18;
 const SPACIOUS_FROM: u16 = 30;
 
-const HELP: [(&str, &str); 18] = [
+const HELP: [(&str, &str); 22] = [
     ("↑ ↓ j k", "select, or scroll a log"),
     ("pgup pgdn", "the same by a page"),
     ("g G", "to the start, or the end"),
     ("tab", "next list, rank or element"),
-    ("/", "filter: user, job, node, model"),
+    ("/", "filter the lists, or the log"),
+    ("o", "sort jobs by the next column"),
     ("enter", "open the job or node"),
     ("l", "log of the job"),
-    ("e", "enlarge stderr, or stdout"),
+    ("e", "elements of an open array"),
+    ("p", "processes of an open job"),
     ("s", "shell in the job"),
     ("c", "cancel the job; asks first"),
+    ("r", "rerun the job; asks first"),
+    ("H", "hold or release the job"),
     ("space", "fold or unfold the node"),
     ("v", "fold or unfold all nodes"),
     ("esc", "back, or clear the filter"),
@@ -148,25 +151,30 @@ fn users(pen: &mut Pen<'_>, state: &State) {
 /// The last line: a question, a message, or the keys.
 fn footer(pen: &mut Pen<'_>, state: &State) {
     match (&state.mode, state.message()) {
-        (Mode::ConfirmCancel(job), _) => {
+        (Mode::Confirm(request, job), _) => {
+            let verb = request.verb();
             let (style, end) = (BAD.patch(SELECTED), "? [y/N] ");
             let room = pen.room().saturating_sub(end.len());
             // The selected GPU may run only one element of an array, or one task of many.
             let gpus = state.mesh.nodes.iter().flat_map(|node| &node.gpus);
             let gpus = gpus.filter(|gpu| gpu.jobs.iter().any(|it| it.id == job.id)).count();
-            let mut text = match gpus {
-                0 | 1 => format!(" cancel {job}"),
-                _ => format!(" cancel {job} on all its {gpus} GPUs"),
+            let mut text = match (request, gpus) {
+                (Request::Cancel, 2..) => format!(" {verb} {job} on all its {gpus} GPUs"),
+                _ => format!(" {verb} {job}"),
             };
             if width(&text) > room {
-                text = format!(" cancel {} of {}", job.name, job.owner);
+                text = format!(" {verb} {} of {}", job.name, job.owner);
             }
             pen.left(&text, width(&text).min(room), style).text(end, style);
         }
         (Mode::Filter, _) => {
+            let filter = match &state.page {
+                Page::Job(detail) => &detail.log.search,
+                Page::Overview | Page::Node(_) => &state.filter,
+            };
             // The end of a long filter stays visible.
-            let hidden = state.filter.chars().count().saturating_sub(pen.room().saturating_sub(3));
-            let shown: String = state.filter.chars().skip(hidden).collect();
+            let hidden = filter.chars().count().saturating_sub(pen.room().saturating_sub(3));
+            let shown: String = filter.chars().skip(hidden).collect();
             pen.text("/", ACCENT).text(&shown, BOLD).text(" ", SELECTED).skip(2);
             hints(pen, &[("enter", "keep"), ("esc", "clear")]);
         }
@@ -188,25 +196,27 @@ fn page_hints(pen: &mut Pen<'_>, state: &State) {
             keys.extend([("q", "quit"), ("tab", "next list"), ("/", "filter"), ("enter", "open")]);
             keys.extend(state.target().map(|_| ("l", "log")));
         }
+        Page::Job(detail) if detail.lower == Lower::Elements => {
+            keys.extend([("esc", "back"), ("enter", "log of the element"), ("r", "rerun it")]);
+        }
         Page::Job(detail) if detail.is_log_only => keys.extend([("esc", "back"), ("↑↓", "scroll")]),
         Page::Job(_) => keys.extend([("esc", "back"), ("l", "only the log")]),
         Page::Node(_) => keys.push(("esc", "back")),
     }
     if let Page::Job(detail) = &state.page {
-        keys.extend(detail.log.panes().1.map(|small| match small {
-            Output::Stdout => ("e", "enlarge stdout"),
-            Output::Stderr => ("e", "enlarge stderr"),
-        }));
+        if detail.is_array() && detail.lower != Lower::Elements {
+            keys.extend([("e", "elements"), ("tab", "next element")]);
+        }
         keys.extend(detail.view().and_then(|job| job.gang.as_ref()).map(|_| ("tab", "next rank")));
-        let array =
-            detail.view().filter(|job| job.array.is_some() && job.details.service.is_none());
-        keys.extend(array.map(|_| ("tab", "next element")));
+        keys.extend([("/", "search"), ("p", "processes")]);
     }
     if state.target().is_some() {
         keys.extend([("s", "shell"), ("c", "cancel")]);
     }
     if matches!(state.page, Page::Overview) && state.focus == Pane::Gpus {
         keys.push(("v", if state.is_folded { "unfold" } else { "fold" }));
+    } else if matches!(state.page, Page::Overview) {
+        keys.push(("o", "sort"));
     }
     hints(pen, &keys);
     if let Some(Ok(page)) = state.list(Pane::Queue)

@@ -29,15 +29,6 @@ pub(crate) async fn after_failure(job: &JobView, client: &Client) -> Option<Stri
     after_end(job, client).await
 }
 
-/// Like [`after_failure`], but asks the home for the job. `None` also if that does not answer.
-pub(crate) async fn look_up(id: &str, client: &Client) -> Option<String> {
-    if !can_repeat(id.split('.').next()?) {
-        return None;
-    }
-    let (_, job) = timeout(FOUND_WITHIN, Box::pin(client.find(id))).await.ok()?.ok()?;
-    after_failure(&job, client).await
-}
-
 /// How to repeat a job that has ended in any way. `None` if that is not possible here.
 pub(crate) async fn after_end(job: &JobView, client: &Client) -> Option<String> {
     let whole = job.id.split('.').next()?;
@@ -67,8 +58,10 @@ pub(crate) fn with_dependents(first: &JobView) -> String {
     format!("to run {} again, and the jobs that wait for it: {}", first.name, command(first))
 }
 
-fn can_repeat(id: &str) -> bool {
-    Submission::read(id).is_some_and(|submission| submission.missing_job_file().is_none())
+/// Whether this account has the record from which a job, or an element of it, can be repeated.
+pub(crate) fn can_repeat(id: &str) -> bool {
+    let whole = id.split('.').next().unwrap_or(id);
+    Submission::read(whole).is_some_and(|submission| submission.missing_job_file().is_none())
 }
 
 /// The command, with twice the time or memory if the job has run out of that.

@@ -2,69 +2,42 @@
 
 use std::path::{Path, PathBuf};
 
-use tokio::time::timeout;
-
 use super::observe::environment;
-use crate::api::attach::Frame;
-use crate::api::client::{Client, OutputReader, Wanted};
 use crate::api::{JobStatus, JobView};
 use crate::client::history::Submission;
 use crate::client::project::{Project, list_project, shared_folders};
 use crate::fs::lexical::normalized;
 use crate::model::files::is_in_or_at;
 use crate::model::shell_command::ShellCommand;
-use crate::model::stream::Latest;
 use crate::model::text::printable;
-use crate::model::time::Duration;
 use crate::runtime::site_packages;
-
-/// torchrun prints a long summary after the error of its processes.
-const LINES: u64 = 150;
-const BYTES_MAX: usize = 256 * 1024;
-const READ_WITHIN: Duration = Duration::from_secs(2);
 
 /// What programs print about a missing file, in lower case.
 const FILE_IS_MISSING: [&str; 6] =
     ["no such file", "filenotfounderror", "not exist", "not found", "not find", "n't find"];
 
 /// `None` if the output of the job names nothing that this machine has.
-pub(crate) async fn hint(job: &JobView, client: &Client) -> Option<String> {
+pub(crate) fn hint(job: &JobView, output: &str) -> Option<String> {
     if job.state != JobStatus::Failed || job.exit_code.is_none() || job.array.is_some() {
         return None;
     }
     let submission = Submission::read(&job.id).filter(|submission| submission.sbatch.is_none())?;
     let directory = Path::new(&submission.directory);
     let project = Project::around(directory, &shared_folders())?;
-    let output = timeout(READ_WITHIN, Box::pin(last_output(job, client))).await.ok()??;
 
     let rerun = ShellCommand::new("gpuvine rerun").arg(&job.id);
     if submission.lacks_packages
-        && let Some(message) = missing_package(&output, &project)
+        && let Some(message) = missing_package(output, &project)
     {
         return Some(printable(&format!("{message}: {}", rerun.literal("--auto"))));
     }
-    let (path, why) = missing_path(&output, &project)?;
+    let (path, why) = missing_path(output, &project)?;
     let shown = path.strip_prefix(directory).unwrap_or(&path);
     Some(printable(&format!(
         "{} is on this machine, but was not sent ({why}); to send it: {}",
         shown.display(),
         rerun.literal("--data").arg(shown)
     )))
-}
-
-async fn last_output(job: &JobView, client: &Client) -> Option<String> {
-    let wanted = Wanted { latest: Latest::new(Some(LINES), None), ..Wanted::default() };
-    let mut reader =
-        OutputReader::open(&client.skipping_redraws(true), &job.id, wanted).await.ok()?;
-    let mut output = Vec::new();
-    while output.len() < BYTES_MAX {
-        match reader.next().await.ok()? {
-            Frame::Stdout(bytes) | Frame::Stderr(bytes) => output.extend_from_slice(&bytes),
-            Frame::Ended(_) => break,
-            _ => {}
-        }
-    }
-    Some(String::from_utf8_lossy(&output).into_owned())
 }
 
 fn missing_package(output: &str, project: &Project) -> Option<String> {

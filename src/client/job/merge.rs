@@ -4,6 +4,9 @@
 pub(crate) trait Merge {
     /// A value that `later` sets replaces this one's. Lists are appended.
     fn merge(&mut self, later: Self);
+
+    /// Unsets the option whose field has this name. A single value has no fields.
+    fn clear(&mut self, _field: &str) {}
 }
 
 impl<T> Merge for Option<T> {
@@ -25,16 +28,28 @@ impl Merge for bool {
 }
 
 /// Implements [`Merge`] field by field. A list behind `;` is replaced as a whole. A field that is
-/// not named is an error of the compiler.
+/// not named is an error of the compiler. A list behind `!` names fields that a later source unsets.
 macro_rules! merge_fields {
-    ($type:ty: $($field:ident)* $(; $whole:ident)?) => {
+    ($type:ty: $($field:ident)* $(; $whole:ident)? $(! $dropped:ident)?) => {
         impl $crate::client::job::Merge for $type {
             fn merge(&mut self, later: Self) {
-                let Self { $($field,)* $($whole)? } = later;
+                let Self { $($field,)* $($whole,)? $($dropped)? } = later;
+                $(for name in $dropped {
+                    $crate::client::job::Merge::clear(self, &name);
+                    self.$dropped.push(name);
+                })?
                 $($crate::client::job::Merge::merge(&mut self.$field, $field);)*
                 $(if !$whole.is_empty() {
                     self.$whole = $whole;
                 })?
+            }
+
+            fn clear(&mut self, name: &str) {
+                $(if name == stringify!($field) {
+                    self.$field = Default::default();
+                } else {
+                    $crate::client::job::Merge::clear(&mut self.$field, name);
+                })*
             }
         }
     };

@@ -123,7 +123,9 @@ impl Scan {
     /// Adds these files, with their paths in the project, if they are still there.
     fn add_files(&mut self, files: &[(Vec<u8>, DirEntry)]) -> Result<(), Error> {
         let found = map_parallel(files, |(), _, (path, entry)| match entry.metadata() {
-            Ok(found) => Ok(Some(Found::new(path.clone(), &found))),
+            Ok(found) if found.is_file() => Ok(Some(Found::new(path.clone(), &found))),
+            // A sandbox has mounted a device over the file, such as `/dev/null`.
+            Ok(_) => Ok(None),
             Err(error) => unless_gone(&entry.path(), Err(error)),
         })?;
         self.found.extend(found.into_iter().flatten());

@@ -47,6 +47,9 @@ impl Sender<'_> {
     /// Finds what a job needs, and refuses it if something is wrong.
     pub(crate) async fn draft(&self, mut job: Job) -> Result<Draft, Error> {
         self.check(&mut job).await?;
+        if job.submission.is_some() && !job.is_for_slurm {
+            job.details.file_options = Some(job.options.file_options());
+        }
         let mut task = TaskOptions { open_files: open_files::of_user(), ..TaskOptions::default() };
         let mut named = Box::pin(self.read_options(&mut job, &mut task)).await?;
 

@@ -1,7 +1,8 @@
 //! Orders the jobs of a board, and answers with pages of those that match a filter.
 //!
 //! A page begins after the last job of the page before, not at a number. So a job that keeps its
-//! state and its place in the queue is listed exactly once, whatever happens to the others.
+//! state and its place in the queue is listed exactly once, whatever happens to the others. Only
+//! the pages of a list that the user has sorted begin at numbers.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -11,8 +12,8 @@ use serde::Deserialize as _;
 use serde::de::IntoDeserializer as _;
 use serde::de::value::Error;
 
-use super::Board;
 use super::listed::{Access, ListedJob};
+use super::{Board, sorting};
 use crate::api::mesh::{JobPage, JobsQuery, MeshJob};
 use crate::api::{ApiError, Code, JobReason, JobStatus, JobView};
 use crate::core::node::snapshot::NodeStatus;
@@ -160,14 +161,23 @@ impl Board {
         self.has_cursors = true;
         self.order(at);
         let rows = self.rows.iter().flatten().filter(|row| filter.includes(&row.job));
-        let rows: Vec<&Row> = rows.collect();
-        let rest = &rows[rows.partition_point(|row| Some(row.key) <= after)..];
-        let page = &rest[..limit.min(rest.len())];
-        let last = page.last().filter(|_| rest.len() > limit);
+        let mut rows: Vec<&Row> = rows.collect();
+        let first = match &query.sort {
+            Some(column) => {
+                sorting::sort(&mut rows, column, |row| &row.job.view)?;
+                after.map_or(0, |[.., listed]| rows.len().min(listed as usize))
+            }
+            None => rows.partition_point(|row| Some(row.key) <= after),
+        };
+        let page = &rows[first..rows.len().min(first + limit)];
+        let listed = first + page.len();
+        let last = page.last().filter(|_| listed < rows.len());
+        let next =
+            last.map(|row| if query.sort.is_some() { [0, 0, 0, listed as u64] } else { row.key });
         Ok(JobPage {
             jobs: page.iter().map(|row| self.shown(row, access, at)).collect(),
             total: rows.len(),
-            next: last.map(|row| row.key.map(|number| number.to_string()).join("-")),
+            next: next.map(|key| key.map(|number| number.to_string()).join("-")),
             cursor: self.events.cursor(),
             silent: self.silent(at),
         })
@@ -263,6 +273,7 @@ impl Board {
             may_access: is_own || access.is_admin,
             position: row.position,
             expected_start: row.expected_start.map(|start| format!("{:.3}", start.max(at))),
+            gpu_model: row.job.need.model.clone(),
             time_limit_secs: row.job.time_limit_secs,
         }
     }

@@ -1,4 +1,4 @@
-//! Accepts local clients: who they are, whether they are in a task's PID namespace, and how many
+//! Accepts local clients: who they are, whether they are in a task or a sandbox, and how many
 //! connections each user has.
 
 use std::collections::HashMap;
@@ -12,6 +12,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::daemon::start::socket::ApiSocket;
+use crate::runtime::is_outside_of_tasks;
 
 /// Most connections of one user, if the daemon may open enough files. An attached user needs two.
 const CONNECTIONS_MAX: u64 = 4_096;
@@ -29,32 +30,42 @@ pub(super) struct LocalClients {
     /// How many more connections each user may open. Tasks count apart from their users.
     free: HashMap<(Option<u32>, bool), Arc<Semaphore>>,
     most: usize,
+    /// The setting `allow_sandboxes`.
+    allows_sandboxes: bool,
 }
 
 /// Who has connected.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LocalClient {
     pub(super) uid: Option<u32>,
-    /// Whether it is in a task.
+    /// Whether it is in a task, or in a sandbox that may not use the daemon.
     pub(super) is_contained: bool,
+    /// Whether it is in a sandbox or a container that is no task.
+    pub(super) is_sandboxed: bool,
     /// Given back when the connection is closed.
     _place: Option<Arc<OwnedSemaphorePermit>>,
 }
 
 impl LocalClients {
-    pub(super) fn new(listener: ApiSocket, for_tasks: Option<UnixListener>) -> Self {
+    pub(super) fn new(
+        listener: ApiSocket,
+        for_tasks: Option<UnixListener>,
+        allows_sandboxes: bool,
+    ) -> Self {
         let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         // At most `CONNECTIONS_MAX`.
         let most = (files / PART_OF_FILES).min(CONNECTIONS_MAX) as usize;
-        Self { listener, for_tasks, free: HashMap::new(), most }
+        Self { listener, for_tasks, free: HashMap::new(), most, allows_sandboxes }
     }
 
     /// The client of a connection. `None` if its user has too many.
     fn admit(&mut self, stream: &UnixStream, is_task: bool) -> Option<LocalClient> {
         let peer = stream.peer_cred().ok();
         let uid = peer.map(|peer| peer.uid());
-        let is_contained =
-            is_task || peer.is_some_and(|it| in_other_pid_namespace(it.uid(), it.pid()));
+        let is_apart = peer.is_some_and(|peer| in_other_pid_namespace(peer.uid(), peer.pid()));
+        let pid = peer.and_then(|peer| u32::try_from(peer.pid()?).ok());
+        let is_sandboxed = is_apart && !is_task && pid.is_some_and(is_outside_of_tasks);
+        let is_contained = is_task || is_apart && !(is_sandboxed && self.allows_sandboxes);
         let new = || Arc::new(Semaphore::new(self.most));
         let free = self.free.entry((uid, is_contained)).or_insert_with(new);
         let place = free.clone().try_acquire_owned().ok()?;
@@ -62,7 +73,7 @@ impl LocalClients {
             let most = self.most;
             tracing::warn!(?uid, "a user has {most} connections: more are closed at once");
         }
-        Some(LocalClient { uid, is_contained, _place: Some(Arc::new(place)) })
+        Some(LocalClient { uid, is_contained, is_sandboxed, _place: Some(Arc::new(place)) })
     }
 }
 
@@ -116,7 +127,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("socket");
         let paths = crate::config::Paths { dir: folder.path().into(), socket: path.clone() };
-        let mut clients = LocalClients::new(ApiSocket::bind(paths).unwrap(), None);
+        let mut clients = LocalClients::new(ApiSocket::bind(paths).unwrap(), None, false);
         clients.most = 2;
         let connect = || UnixStream::connect(&path);
         let _users = [connect().await.unwrap(), connect().await.unwrap()];

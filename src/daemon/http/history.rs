@@ -44,6 +44,9 @@ const ALL_POINTS_MAX: usize = 500_000;
 const TENURES_MAX: usize = 2_000;
 const ALL_TENURES_MAX: usize = 50_000;
 
+/// Most processes that one node lists.
+const PROCESSES_MAX: usize = 64;
+
 /// Most rows of a report, whatever the nodes send.
 const ROWS_MAX: usize = 200_000;
 
@@ -113,7 +116,8 @@ impl Api {
             let has_had =
                 node.state == NodeStatus::Expelled && scope.asks_all && !report.gpus.is_empty();
             let may_have = !node.gpus().is_empty() || has_had || report.may_have_more();
-            let may_have_had = scope.asks_all && node.may_run_tasks;
+            // The nodes of a job have its use of CPUs and RAM, also without a GPU.
+            let may_have_had = (scope.asks_all || names.is_some()) && node.may_run_tasks;
             let is_meant = only.map_or(may_have || may_have_had, |only| only == report.node)
                 && names.as_ref().is_none_or(|names| names.contains(&report.name));
             let is_laptop = report.sleeps() && node.gpus().is_empty();
@@ -235,9 +239,13 @@ pub(super) async fn history(
     let gpus: usize = nodes.iter().map(|node| node.gpus).sum();
     question.points = points.min(ALL_POINTS_MAX / gpus.max(1));
     question.tenures = TENURES_MAX.min(ALL_TENURES_MAX / nodes.len().max(1));
+    if query.node.is_some() || query.job.is_some() {
+        question.processes = PROCESSES_MAX;
+    }
     let mut answers = Vec::new();
     let add = |node: &NodeRef, answer: NodeHistory| {
-        if question.job.is_none() || !answer.tenures.is_empty() {
+        let has_run = !answer.tenures.is_empty() || !answer.processes.is_empty();
+        if question.job.is_none() || has_run || answer.machine.is_some() {
             answers.push(NodeHistory {
                 id: node.id.to_string(),
                 name: node.name.clone(),
@@ -326,6 +334,7 @@ pub(super) async fn history_for_member(
     let _place = api.admit_member(&peer, members_api::HISTORY)?;
     question.points = question.points.min(POINTS_MAX);
     question.tenures = question.tenures.min(TENURES_MAX);
+    question.processes = question.processes.min(PROCESSES_MAX);
     api.history().curves(question).await.map(Json)
 }
 

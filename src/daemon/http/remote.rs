@@ -116,7 +116,7 @@ impl Connected<IncomingStream<'_, RemoteClients>> for Peer {
     fn connect_info(stream: IncomingStream<'_, RemoteClients>) -> Self {
         let Caller { node, rights, user, .. } = stream.remote_addr();
         let user = User::Remote { name: user.clone(), is_admin: rights.admin };
-        Self { user, node: Some(*node), hangup: Hangup::unknown(), _client: LocalClient::default() }
+        Self { user, node: Some(*node), hangup: Hangup::unknown(), client: LocalClient::default() }
     }
 }
 

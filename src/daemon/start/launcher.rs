@@ -1,6 +1,7 @@
 //! Starts what runs tasks, and what keeps their files.
 
 use super::identity::Identity;
+use crate::best_effort;
 use crate::config::{Config, machine};
 use crate::core::executor::ledger;
 use crate::core::node::Input;
@@ -14,15 +15,18 @@ use crate::daemon::executor::writeback;
 use crate::daemon::files::{Files, report_data};
 use crate::daemon::host::accounts::Accounts;
 use crate::daemon::host::disk;
-use crate::daemon::host::gpus::Gpus;
+use crate::daemon::host::gpus::{Gpus, simulated};
 use crate::daemon::host::isolation::isolate;
 use crate::daemon::host::privacy::Privacy;
 use crate::daemon::inbox::Inbox;
-use crate::daemon::watch::history::History;
+use crate::daemon::watch::history::{History, RunningTasks};
 use crate::fs::lane::Lane;
 use crate::runtime::{Limits, ProcessBackend, TaskFiles};
 use crate::spawn;
 use anyhow::{Context as _, Result};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
@@ -45,12 +49,18 @@ pub(super) async fn launcher(
     let files = TaskFiles::open(tasks.clone())
         .with_context(|| format!("cannot create {}", tasks.display()))?;
     let backend = ProcessBackend::new(files.clone(), program);
+    let stand_in = files.program_folder().join("nvidia-smi");
+    match simulated(&config.gpus)? {
+        Some(gpus) => write_script(&stand_in, &gpus.nvidia_smi(member.key.id())),
+        None => best_effort::remove_file(&stand_in),
+    }
     let extra = config.extra()?;
     let mut accounts = Accounts::new(config, &extra, member.key.id(), member.own.user())?;
     let isolation =
         isolate((config, &extra), member.mesh, &backend.supervisors, &mut accounts).await;
     let privacy = Privacy::new(&config.paths.dir, &extra, member.key.id(), member.own.user())?;
     let (table, (wanted_in, wanted)) = (Table::default(), mpsc::channel(1));
+    let running = RunningTasks { table: table.clone(), files: files.clone() };
     let launcher = Launcher {
         backend,
         disk_guard: DiskGuard::new(name, files.clone(), table.clone(), wanted_in),
@@ -73,7 +83,7 @@ pub(super) async fn launcher(
         keys: TaskKeys::new(&member.seed, member.own.user()),
         output_max: config.output_max_bytes,
         grace: config.kill_grace,
-        history: History::start(config.paths.dir.join("history"), gpus.clone()),
+        history: History::start(config.paths.dir.join("history"), gpus.clone(), running),
         gpus,
         ends_over_share: config.end_over_share,
         hides_gpus: config.hide_gpus,
@@ -93,6 +103,12 @@ pub(super) async fn launcher(
     spawn::task(report_data(launcher.files.clone(), inbox.clone()));
     spawn::task(disk::watch(config.paths.dir.clone(), inbox.clone()));
     Ok((Arc::new(launcher), isolation))
+}
+
+fn write_script(path: &Path, text: &str) {
+    let written = fs::write(path, text);
+    let written = written.and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o755)));
+    best_effort::log("write", path, written);
 }
 
 fn archive(limits: Limits, launcher: &Launcher) -> impl Future<Output = ()> + use<> {

@@ -6,6 +6,7 @@ mod platform;
 use anyhow::{Result, bail};
 
 use super::identity::Identity;
+use super::network::peer_addresses;
 use crate::clock;
 use crate::config::Config;
 use crate::core::mesh::election;
@@ -45,7 +46,14 @@ pub(super) fn node(
         })
     });
     let itself = format!("/p2p/{}", key.id());
-    let mut bootstrap: Vec<String> = config.peers.iter().cloned().chain(remembered).collect();
+    let mut bootstrap = Vec::new();
+    for peer in &config.peers {
+        match peer_addresses(peer) {
+            Ok(addresses) => bootstrap.extend(addresses),
+            Err(error) => tracing::warn!("{error}"),
+        }
+    }
+    bootstrap.extend(remembered);
     bootstrap.retain(|address| !address.ends_with(&itself));
     bootstrap.dedup();
     // If no other members are known, there is no existing controller to wait for.

@@ -1,9 +1,11 @@
-//! This node's record of its GPUs: their load, and which tasks had them.
+//! This node's record of its GPUs: their load, and which tasks had them. It also has the CPU and
+//! RAM that jobs have used.
 //!
 //! It is kept where the GPUs are, so it outlives the homes of the jobs. A few other nodes
 //! keep a copy of the usage. A failure to write it never affects a task.
 
 mod curves;
+mod machine;
 mod recorder;
 mod series;
 #[cfg(test)]
@@ -20,26 +22,31 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use self::machine::{MeasuredTask, Meter};
 use self::recorder::{Card, Recorder, Slice};
 pub(crate) use self::series::UsagePosition;
 use self::series::{ALL, Folder, USAGE};
 pub(crate) use self::usage::NodeUsage;
-use crate::api::history::{NodeHistory, UsageBy};
+use crate::api::history::{NodeHistory, TaskProcess, UsageBy};
 use crate::api::{ApiError, Code, NodeRef};
 use crate::clock;
 use crate::core::executor::ledger::LeaseRecord;
+use crate::daemon::executor::local_tasks::Table;
 use crate::daemon::host::gpus::Gpus;
 use crate::fs::lane::Lane;
 use crate::model::id::JobId;
 use crate::model::id::NodeId;
 use crate::model::task::TaskId;
 use crate::model::time::{Duration, WallTime};
+use crate::runtime::{TaskFiles, loads_below};
 use crate::spawn;
 
 /// Time between two samples while a task has GPUs, and otherwise. The second is less than the
 /// interval of the readings that happen anyway, so it replaces them.
 const SAMPLE_EVERY: Duration = Duration::from_secs(5);
 const SAMPLE_IDLE_EVERY: Duration = Duration::from_secs(25);
+
+const FIRST_READING_AFTER: Duration = Duration::from_millis(500);
 
 /// Time between two flushes of the usage to the disk, and between two removals of old files.
 const FLUSH_EVERY: Duration = Duration::from_secs(60);
@@ -63,12 +70,45 @@ pub(crate) struct NodeQuery {
     pub(crate) of: Option<String>,
     pub(crate) by: UsageBy,
     pub(crate) utc_offset_secs: i32,
+    /// Most processes of running tasks.
+    pub(crate) processes: usize,
 }
 
 impl NodeQuery {
     fn includes(&self, slice: &Slice) -> bool {
         self.job.is_none_or(|job| job == slice.job)
             && self.owner.as_ref().is_none_or(|owner| *owner == slice.owner)
+    }
+}
+
+/// Where the history finds the tasks that it measures.
+#[derive(Clone, Debug)]
+pub(crate) struct RunningTasks {
+    pub(crate) table: Table,
+    pub(crate) files: TaskFiles,
+}
+
+impl RunningTasks {
+    /// It blocks.
+    fn measure(&self) -> Vec<MeasuredTask> {
+        let mut tasks = Vec::new();
+        let mut supervisors = Vec::new();
+        for local in self.table.running() {
+            if let Some(supervisor) = self.files.supervisor(local.task) {
+                tasks.push(MeasuredTask {
+                    task: local.task,
+                    job: local.job,
+                    owner: local.owner.clone(),
+                    processes: Vec::new(),
+                });
+                supervisors.push(supervisor);
+            }
+        }
+
+        for (task, processes) in tasks.iter_mut().zip(loads_below(&supervisors)) {
+            task.processes = processes;
+        }
+        tasks
     }
 }
 
@@ -80,6 +120,8 @@ struct Shared {
     folder: Folder,
     recorder: Mutex<Recorder>,
     gpus: Gpus,
+    /// The processes of the running tasks at the last reading.
+    processes: Mutex<Vec<TaskProcess>>,
     /// Told when a task has begun or ended.
     news: Notify,
     /// Told when usage was written.
@@ -92,11 +134,12 @@ struct Shared {
 
 impl History {
     /// Starts to record into a folder.
-    pub(crate) fn start(folder: PathBuf, gpus: Gpus) -> Self {
+    pub(crate) fn start(folder: PathBuf, gpus: Gpus, tasks: RunningTasks) -> Self {
         let this = Self(Arc::new(Shared {
             folder: Folder::new(folder),
             recorder: Mutex::default(),
             gpus,
+            processes: Mutex::default(),
             news: Notify::new(),
             written: Notify::new(),
             cannot_write: AtomicBool::default(),
@@ -104,6 +147,7 @@ impl History {
             reader: Lane::new(2),
         }));
         spawn::task(this.clone().keep_sampling());
+        spawn::task(this.clone().keep_measuring(tasks));
         spawn::task(this.clone().keep_writing());
         this
     }
@@ -151,6 +195,47 @@ impl History {
         }
     }
 
+    /// Reads the processes of tasks. A disk that hangs stops only this loop.
+    async fn keep_measuring(self, tasks: RunningTasks) {
+        let lane = Lane::new(1);
+        let mut meter = Meter::default();
+        loop {
+            if tasks.table.running().is_empty() {
+                self.0.processes.lock().clear();
+                tasks.table.some_running().await;
+                // Short tasks end before they are read.
+                tokio::time::sleep(FIRST_READING_AFTER).await;
+            }
+
+            let running = tasks.clone();
+            let measured = lane.run(move || Ok(running.measure())).await.unwrap_or_default();
+            let (jobs, processes) = meter.read(&measured, clock::now());
+            self.0.recorder.lock().jobs = jobs;
+            *self.0.processes.lock() = processes;
+            tokio::time::sleep(SAMPLE_EVERY).await;
+        }
+    }
+
+    /// The busiest processes that a question is about, with their GPU memory.
+    async fn processes(&self, question: &NodeQuery) -> Vec<TaskProcess> {
+        let job = question.job.map(|job| job.to_string());
+        let mut processes = self.0.processes.lock().clone();
+        processes.retain(|process| job.as_ref().is_none_or(|job| *job == process.job));
+        processes.truncate(question.processes);
+        if processes.is_empty() {
+            return processes;
+        }
+
+        let figures = self.0.gpus.recent().await.unwrap_or_default();
+        for process in &mut processes {
+            let on_gpus = figures.iter().flat_map(|gpu| &gpu.processes);
+            let own = on_gpus.filter(|(pid, _)| *pid == Some(process.pid));
+            process.gpu_memory_bytes =
+                own.filter_map(|(_, bytes)| *bytes).reduce(u64::saturating_add);
+        }
+        processes
+    }
+
     fn cards(&self) -> Vec<Card> {
         self.0.gpus.inventory().iter().map(Card::of).collect()
     }
@@ -192,7 +277,15 @@ impl History {
 
     /// The load of the GPUs and their tenures. The caller adds the node's id and name.
     pub(crate) async fn curves(&self, question: NodeQuery) -> Result<NodeHistory, ApiError> {
-        self.read(move |past| curves::read(past, &question)).await
+        let processes = self.processes(&question).await;
+        self.read(move |past| {
+            let mut history = NodeHistory { processes, ..curves::read(past, &question)? };
+            if let Some(job) = question.job.filter(|_| question.points > 0) {
+                history.machine = machine::curves(past, &question, job)?;
+            }
+            Ok(history)
+        })
+        .await
     }
 
     /// The sums of this node.

@@ -249,7 +249,7 @@ pub(crate) fn task_of(pid: u32) -> Option<String> {
 }
 
 /// A variable in the environment of a process.
-fn variable(pid: u32, name: &str) -> Option<String> {
+pub(crate) fn variable(pid: u32, name: &str) -> Option<String> {
     let environ = environ(pid);
     let mut entries = environ.split(|byte| *byte == 0);
     let value = entries.find_map(|entry| entry.strip_prefix(name.as_bytes())?.strip_prefix(b"="));
@@ -269,6 +269,40 @@ pub(crate) fn claimed_task(mut pid: u32) -> Option<(Option<String>, u32, PathBuf
         pid = Stat::of(pid)?.parent;
     }
     None
+}
+
+/// Whether a process in an inner PID namespace is certainly in no task of any daemon.
+///
+/// The line of parents of a process leads through the first process of each namespace around it,
+/// and that of a task's namespace is a supervisor.
+pub(crate) fn is_outside_of_tasks(mut pid: u32) -> bool {
+    let Some(own_depth) = namespace_depth(std::process::id()) else { return false };
+    let mut child_started = u64::MAX;
+    for _ in 0..PARENTS_MAX {
+        let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        let depth = namespace_depth(pid);
+        // A process that is younger than its child has only reused the id of the parent.
+        let Some(found) = Stat::of(pid).filter(|found| found.started <= child_started) else {
+            return false;
+        };
+        let first_argument = arguments.split(|byte| *byte == 0).nth(1);
+        if arguments.is_empty() || first_argument == Some(SUPERVISOR.as_bytes()) {
+            return false;
+        }
+        if depth.is_some_and(|depth| depth <= own_depth) {
+            return true;
+        }
+        child_started = found.started;
+        pid = found.parent;
+    }
+    false
+}
+
+/// The number of PID namespaces in which a process has an id.
+fn namespace_depth(pid: u32) -> Option<usize> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let ids = status.lines().find_map(|line| line.strip_prefix("NSpid:"))?;
+    Some(ids.split_ascii_whitespace().count())
 }
 
 /// Whether a process was started by root, or by the user of this one: others can have any name and

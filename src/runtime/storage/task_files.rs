@@ -108,6 +108,11 @@ impl TaskFiles {
         crate::runtime::os::programs::shown_program(&self.root)
     }
 
+    /// The process id of the supervisor of a running task. It blocks.
+    pub(crate) fn supervisor(&self, task: TaskId) -> Option<u32> {
+        Some(super::task_state::trail(&self.folder(task))?.supervisor())
+    }
+
     /// The folder of a task.
     pub(crate) fn folder(&self, task: TaskId) -> PathBuf {
         self.root.join(task.to_string())

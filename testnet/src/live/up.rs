@@ -2,9 +2,10 @@
 
 use anyhow::{Result, ensure};
 use clap::Args;
-use fake_nvml::{Gpu, Scenario};
+use fake_nvml::{FakeNvml, Gpu, Scenario};
+use gpuvine::loopback::Mesh;
 
-use super::mesh::{Mesh, Program};
+use super::mesh::Program;
 use super::report::print;
 use super::talk::Talk;
 
@@ -38,20 +39,22 @@ pub(crate) async fn run(program: &Program, arguments: &Arguments) -> Result<()> 
         spec => format!("sim:{}", spec.trim_start_matches("sim:")),
     };
     let talk = Talk::new(false);
-    let mut mesh = Mesh::empty()?;
+    let mut mesh = Mesh::new(program.prefix.clone())?;
+    let mut drivers = Vec::new();
     for number in 1..=arguments.nodes {
         let name = format!("n{number}");
         talk.step(&format!("starting {name}"));
+        let mut options = vec!["--always-on", "true"];
         if arguments.driver {
-            let gpus = [0, 1].map(|index| Gpu::new(&format!("GPU-{name}-{index}")));
-            mesh.add_with_driver(program, &name, &Scenario::new(gpus)).await?;
+            drivers.push(add_driver(&mesh, &name)?);
         } else {
-            mesh.add(program, &name, &["--gpus", &gpus]).await?;
+            options.extend(["--gpus", &gpus]);
         }
+        mesh.add(&name, "ada", &options).await?;
     }
     let controller = mesh.settle().await?;
     talk.done(&format!("{} nodes see each other; {controller} is the controller", arguments.nodes));
-    print(&instructions(&mesh, program))?;
+    print(&instructions(&mesh, program, arguments.nodes))?;
     if arguments.driver {
         let file = mesh.root().join("n1/nvml.json");
         print(&format!(
@@ -62,7 +65,18 @@ pub(crate) async fn run(program: &Program, arguments: &Arguments) -> Result<()> 
     std::future::pending().await
 }
 
-fn instructions(mesh: &Mesh, program: &Program) -> String {
+/// Gives a node that has not started yet a fake of NVIDIA's driver with two GPUs.
+fn add_driver(mesh: &Mesh, node: &str) -> Result<FakeNvml> {
+    let folder = mesh.folder(node);
+    std::fs::create_dir(&folder)?;
+    let gpus = [0, 1].map(|index| Gpu::new(&format!("GPU-{node}-{index}")));
+    let driver = FakeNvml::new(&folder, &Scenario::new(gpus))?;
+    let settings = format!("nvml_library = {:?}\n", driver.library());
+    std::fs::write(folder.join("config.toml"), settings)?;
+    Ok(driver)
+}
+
+fn instructions(mesh: &Mesh, program: &Program, nodes: usize) -> String {
     let prefix: Vec<_> = program.prefix.iter().map(|word| word.to_string_lossy()).collect();
     let root = mesh.root().display();
     format!(
@@ -73,9 +87,8 @@ fn instructions(mesh: &Mesh, program: &Program) -> String {
          gpuvine --dir {root}/n1 run --gpus 1 -- \
          sh -c 'echo GPU $CUDA_VISIBLE_DEVICES of $GPUVINE_NODE'\n  \
          gpuvine --dir {root}/n1 status\n\n\
-         Each node has a folder in {root}, n1 to n{}, and a log beside it.",
+         Each node has a folder in {root}, n1 to n{nodes}, and a log beside it.",
         program.path.display(),
         prefix.join(" "),
-        mesh.nodes.len()
     )
 }

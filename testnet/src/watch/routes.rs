@@ -127,7 +127,7 @@ async fn history(State(it): State<Simulation>, query: Parameters<HistoryQuery>) 
 async fn not_simulated(uri: Uri) -> Refusal {
     let what = match uri.path().rsplit('/').next() {
         Some("file" | "files") => "files".into(),
-        Some("log") => "logs".into(),
+        Some("lines" | "log" | "search") => "logs".into(),
         Some("services") => "list of services".into(),
         Some(word @ ("ports" | "usage")) => word.into(),
         _ => format!("`{}`", uri.path()),

@@ -4,8 +4,8 @@
 use super::{Session, ranks};
 use crate::api::{JobReason, JobStatus, JobView, messages};
 use crate::cli::stderr;
+use crate::client::failure::Diagnosis;
 use crate::client::history::advice;
-use crate::client::inference::differences;
 use crate::clock;
 use crate::model::time::{Duration, Instant};
 
@@ -43,8 +43,7 @@ impl Session<'_> {
         let on = match job.gpus.as_slice() {
             _ if job.gang.is_some() => ranks::places(job),
             [] => format!("{node}, no GPU"),
-            [gpu] => format!("{node}, GPU {gpu}"),
-            gpus => format!("{node}, GPUs {}", gpus.join(", ")),
+            gpus => format!("{node}{}", messages::on_gpus(job, gpus)),
         };
         let limit = self.time_limit.map(humantime::format_duration);
         let limit = limit.map_or_else(String::new, |limit| format!("; time limit {limit}"));
@@ -65,7 +64,7 @@ impl Session<'_> {
 
     /// Names `gpuvine rerun`, except after a foreground command that has failed by itself.
     pub(super) async fn suggest_rerun(&self, job: &JobView) {
-        if let Some(hint) = differences::hint(job, &self.client).await {
+        if let Some(hint) = Diagnosis::of_output(job, &self.client).await.hint {
             stderr::hint(&hint);
         } else if (job.detached || self.explains_end(job))
             && let Some(hint) = advice::after_failure(job, &self.client).await

@@ -30,11 +30,12 @@ pub(super) fn places(job: &JobView) -> String {
     let names = messages::list(tasks.clone().map(|task| &task.node_name));
     // Some may not be known yet.
     let counts = tasks.map(|task| task.gpus.len()).filter(|count| *count > 0);
+    let gpu = messages::gpu_model(job.gpu_uuids.first().map_or("", String::as_str), "GPU");
     match (counts.clone().min().unwrap_or(0), counts.max().unwrap_or(0)) {
         (_, 0) => names,
-        (1, 1) => format!("{names} with 1 GPU each"),
-        (least, most) if least == most => format!("{names} with {most} GPUs each"),
-        (least, most) => format!("{names} with {least} to {most} GPUs each"),
+        (1, 1) => format!("{names} with 1 {gpu} each"),
+        (least, most) if least == most => format!("{names} with {most} {gpu}s each"),
+        (least, most) => format!("{names} with {least} to {most} {gpu}s each"),
     }
 }
 

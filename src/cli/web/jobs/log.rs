@@ -1,10 +1,10 @@
-//! The output of a job, as one line of JSON for each piece.
+//! The unchanged output of a job, as one line of JSON for each piece. The page saves it as a file.
 
 use std::convert::Infallible;
 
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse as _, Response};
 use data_encoding::BASE64;
 use futures::stream;
 use serde::Deserialize;
@@ -28,6 +28,8 @@ const LEFT_OUT: &str = "earlier output is left out; see `gpuvine logs`";
 #[serde(deny_unknown_fields)]
 pub(super) struct Start {
     tail: Option<u64>,
+    /// Whether to continue until the job has ended. That is the default.
+    follow: Option<bool>,
     attempt: Option<u64>,
     #[serde(default)]
     stdout: u64,
@@ -41,15 +43,23 @@ pub(super) async fn follow(
     State(worker): State<Worker>,
     Path(job): Path<String>,
     Query(start): Query<Start>,
-) -> impl IntoResponse {
+) -> Response {
     let next = Offsets { stdout: start.stdout, stderr: start.stderr };
     let from = Position { attempt: start.attempt.unwrap_or(1), next };
     let latest = Latest::new(start.tail, None);
-    let wanted = Wanted { follow: true, latest, from, ..Wanted::default() };
+    let wanted = Wanted { follow: start.follow.unwrap_or(true), latest, from, ..Wanted::default() };
+    json_lines(&worker, async move |client, sender| send(client, &job, wanted, sender).await).await
+}
+
+/// Answers with each value that `send` gives to the channel, as one line. An error is the last one.
+pub(super) async fn json_lines(
+    worker: &Worker,
+    send: impl AsyncFnOnce(&Client, &mpsc::Sender<Value>) -> Result<(), ClientError> + Send + 'static,
+) -> Response {
     let (sender, mut receiver) = mpsc::channel(PIECES_MAX);
     let work = move |client: Client| async move {
         let sent = tokio::select! {
-            sent = send(&client, &job, wanted, &sender) => sent,
+            sent = send(&client, &sender) => sent,
             () = sender.closed() => Ok(()),
         };
         if let Err(error) = sent {
@@ -62,10 +72,8 @@ pub(super) async fn follow(
         receiver.poll_recv(context).map(|piece| piece.map(line))
     });
     // Without the second header, nginx would hold back the lines.
-    (
-        [("content-type", "application/x-ndjson"), ("x-accel-buffering", "no")],
-        Body::from_stream(lines),
-    )
+    let headers = [("content-type", "application/x-ndjson"), ("x-accel-buffering", "no")];
+    (headers, Body::from_stream(lines)).into_response()
 }
 
 async fn send(
@@ -75,6 +83,7 @@ async fn send(
     to: &mpsc::Sender<Value>,
 ) -> Result<(), ClientError> {
     let mut next = wanted.from;
+    let latest = wanted.latest;
     let client = client.skipping_redraws(true);
     let mut reader = OutputReader::open(&client, job, wanted).await?;
     let mut has_output = false;
@@ -95,6 +104,8 @@ async fn send(
             Frame::OutputStart(_) if has_output && next.attempt == before.attempt => {
                 vec![json!({ "next": next })]
             }
+            // The output of an element begins behind that of others.
+            Frame::OutputStart(_) if latest.is_none() && next.attempt == before.attempt => continue,
             Frame::OutputStart(_) if next.next != Offsets::default() && next != before => {
                 let mut start = next.next;
                 if next.attempt != before.attempt {

@@ -129,7 +129,7 @@ function summary(state) {
   const watts = sum(cards.flatMap((ofNode) => [...ofNode.values()]));
   const power =
     watts < 1000 ? `${watts} W` : `${(watts / 1000).toFixed(watts < 100_000 ? 1 : 0)} kW`;
-  const byModel = tally(free.map((gpu) => [shortModel(gpu.model), 1]));
+  const byModel = tally(free.map((gpu) => [shortModel(gpu), 1]));
   const named = byModel.slice(0, NAMED_MAX).map(([model, gpus]) => `${gpus} × ${model}`);
   const headline = h(
     "div.figure.headline",

@@ -1,4 +1,4 @@
-// Charts of the load of some GPUs: utilization, memory, power and temperature.
+// Charts of the load of some GPUs, and of the CPUs and the RAM that a job uses.
 
 /** @import { Curves, History, RequestOptions, State } from "./types.js" */
 /** @import uPlot from "./vendor/uPlot.esm.js" */
@@ -16,30 +16,35 @@ const LABEL_HALF = 25;
 /** Colours that are readable on the light and on the dark background. */
 const COLOURS = "#7c6cf0 #e8862e #22a6c3 #e0559c #3aa872 #b39b1c #4c86f0 #a8785a".split(" ");
 
-/** @type {Measure["top"]} */
-const nextHundred = (_gpu, most) => 100 * Math.max(1, Math.ceil(most / 100));
+/** The time axis is at least so many seconds long, also if there is only one point. */
+const SPAN_MIN = 30;
+
+/** @type {(step: number) => Measure["top"]} */
+const nextMultiple = (step) => (_line, most) => step * Math.max(1, Math.ceil(most / step));
 
 /**
- * `top` is the end of the axis, for the largest value.
- * @typedef {{ title: string, unit: string, of: (gpu: Curves) => (number | null)[],
- *   top: (gpu: Curves, most: number) => number }} Measure
- * @typedef {Curves & { label: string }} Line
+ * A line belongs to a GPU or to a node. `top` is the end of the axis, for the largest value.
+ * @typedef {{ title: string, unit: string, isOfNode?: boolean,
+ *   of: (line: Line) => (number | null)[], top: (line: Line, most: number) => number }} Measure
+ * @typedef {Partial<Curves> & { label: string, at: number[], cpus?: number[], ram?: number[] }} Line
  * @type {Measure[]}
  */
 const MEASURES = [
-  { title: "Utilization", unit: "%", of: (gpu) => gpu.utilization, top: () => 100 },
+  { title: "Utilization", unit: "%", of: (gpu) => gpu.utilization ?? [], top: () => 100 },
   {
     title: "Memory",
     unit: " GiB",
-    of: (gpu) => gpu.memory_used_bytes.map((bytes) => bytes && bytes / GIB),
-    top: (gpu) => Math.ceil(gpu.memory_bytes / GIB),
+    of: (gpu) => gpu.memory_used_bytes?.map((bytes) => bytes && bytes / GIB) ?? [],
+    top: (gpu) => Math.ceil((gpu.memory_bytes ?? 0) / GIB),
   },
-  { title: "Power", unit: " W", of: (gpu) => gpu.power_watts, top: nextHundred },
-  { title: "Temperature", unit: " °C", of: (gpu) => gpu.temperature, top: nextHundred },
+  { title: "CPU", unit: " CPUs", isOfNode: true, of: (node) => node.cpus ?? [], top: nextMultiple(2) },
+  { title: "RAM", unit: " GiB", isOfNode: true, of: (node) => node.ram ?? [], top: nextMultiple(2) },
+  { title: "Power", unit: " W", of: (gpu) => gpu.power_watts ?? [], top: nextMultiple(100) },
+  { title: "Temperature", unit: " °C", of: (gpu) => gpu.temperature ?? [], top: nextMultiple(100) },
 ];
 
 /**
- * Loads curves whenever `wanted` changes. Returns the function that draws them.
+ * Loads curves whenever `wanted` changes. `draw` draws them, and `history` returns the whole answer.
  * @param {AbortSignal} signal
  * @param {(state: State) => { query: RequestOptions["query"], version: unknown } | undefined} wanted
  */
@@ -53,14 +58,16 @@ export function followCurves(signal, wanted) {
       const asked = api("/v1/mesh/history", { query: { ...query, points: 240 }, signal });
       // The board does not need the library, so it is loaded only here.
       const [history, library] = await Promise.all([asked, import("./vendor/uPlot.esm.js")]);
-      const { silent } = /** @type {History} */ (history);
-      return { lines: linesOf(history), silent, Plot: library.default };
+      const answer = /** @type {History} */ (history);
+      return { answer, lines: linesOf(answer), ofNodes: nodeLines(answer), Plot: library.default };
     },
   );
   const charts = MEASURES.map((measure) => new Chart(measure, signal));
-  return () => {
+  const draw = () => {
     const { value, error } = loaded;
-    const drawn = value ? charts.map((chart) => chart.draw(value.lines, value.Plot)) : [];
+    const drawn = charts.map((chart, at) => {
+      return value && chart.draw(MEASURES[at].isOfNode ? value.ofNodes : value.lines, value.Plot);
+    });
     const names = value?.lines.map(({ label }, at) =>
       h("span.user", { vars: { user: COLOURS[at % COLOURS.length] } }, label),
     );
@@ -68,8 +75,9 @@ export function followCurves(signal, wanted) {
     const all =
       drawn.some(Boolean) &&
       h("div.card.curves", { key: "curves" }, h("div.charts", {}, drawn), legend);
-    return [problem(error), missing(value?.silent), all];
+    return [problem(error), missing(value?.answer.silent), all];
   };
+  return { draw, history: () => loaded.value?.answer };
 }
 
 /**
@@ -81,6 +89,18 @@ function linesOf(history) {
   return nodes.flatMap(({ name, curves }) =>
     curves.map((it) => ({ ...it, label: `${nodes.length > 1 ? name : "GPU"} ${it.index}` })),
   );
+}
+
+/**
+ * @param {History} history
+ * @returns {Line[]}
+ */
+function nodeLines(history) {
+  return history.nodes.flatMap(({ name, machine }) => {
+    if (!machine) return [];
+    const cpus = machine.cpu_percent.map((percent) => percent / 100);
+    return { label: name, at: machine.at, cpus, ram: machine.memory_bytes.map((bytes) => bytes / GIB) };
+  });
 }
 
 /**
@@ -155,7 +175,7 @@ class Chart {
     );
     const mean = values.reduce((sum, value) => sum + value, 0) / values.length;
     const text = values.length
-      ? `${Number(mean.toFixed(mean < 10 ? 1 : 0))}${this.#measure.unit}`
+      ? `${Number(mean < 10 ? mean.toPrecision(2) : mean.toFixed(0))}${this.#measure.unit}`
       : UNKNOWN;
     const time =
       at !== undefined && h("span.muted.small", {}, `${clock(times[at] * 1000, Date.now())} `);
@@ -185,7 +205,11 @@ class Chart {
       padding: [8, 4, 0, 0],
       legend: { show: false },
       cursor: { y: false, drag: { x: false }, sync: { key: "load" } },
-      scales: { y: { range: (_plot, _least, most) => [0, top(most)] } },
+      scales: {
+        // The library would stretch the axis of a single point over years.
+        x: { range: ({ data: [times] }) => [times[0], Math.max(times[times.length - 1], times[0] + SPAN_MIN)] },
+        y: { range: (_plot, _least, most) => [0, top(most)] },
+      },
       axes: [
         {
           ...axis,

@@ -49,6 +49,11 @@ export function gib(bytes) {
   return String(value < 10 ? Number(value.toFixed(1)) : Math.round(value));
 }
 
+/** @param {number} bytes The memory of a process. */
+export function memory(bytes) {
+  return bytes < GIB ? `${Math.round(bytes / 2 ** 20)} MiB` : `${gib(bytes)} GiB`;
+}
+
 /** @param {number} bytes The size of a file, which is counted in powers of 1,000. */
 export function size(bytes) {
   const power = Math.min(4, Math.floor(Math.log10(Math.max(bytes, 1)) / 3));
@@ -92,9 +97,13 @@ export function clock(time, now) {
   return isToday ? TIME.format(date) : `${day(time)} ${TIME.format(date)}`;
 }
 
-/** @param {string} model The name of a GPU model, of which the maker is left out. */
-export function shortModel(model) {
-  return model.replace(/^(NVIDIA |AMD )?(GeForce |Instinct |Tesla )?/, "");
+/**
+ * The name of a GPU's model without its maker. A simulated GPU is called so.
+ * @param {{ model: string, uuid?: string }} gpu
+ */
+export function shortModel({ model, uuid }) {
+  const name = model.replace(/^(NVIDIA |AMD )?(GeForce |Instinct |Tesla )?/, "");
+  return uuid?.startsWith("GPU-sim-") ? `simulated ${name}` : name;
 }
 
 /**

@@ -1,18 +1,20 @@
-// One job: its facts, curves, log, files and ports, and the button that cancels it.
+// One job: its facts, curves, elements, log, processes, files and ports.
 
 /** @import { Delivery, Job } from "./types.js" */
-/** @import { ApiError } from "./api.js" */
 /** @import { Child } from "./dom.js" */
-import { api, jobPath, toApiError } from "./api.js";
+import { Actions } from "./actions.js";
+import { api, jobPath } from "./api.js";
 import { followCurves } from "./curves.js";
-import { element, h, render } from "./dom.js";
+import { h, render } from "./dom.js";
+import { elementsCard } from "./elements.js";
 import { filesCard } from "./files.js";
 import { between, clock, duration, quoted, shortModel } from "./format.js";
-import { logCard } from "./log.js";
+import { logCard, taskOf } from "./log.js";
 import {
   card,
   facts,
   gpusWanted,
+  hasErrorLine,
   isActive,
   nodeLinks,
   problem,
@@ -22,6 +24,7 @@ import {
   user,
 } from "./parts.js";
 import { portsCard } from "./ports.js";
+import { processesCard } from "./processes.js";
 import { follow, watch } from "./store.js";
 
 /**
@@ -57,8 +60,7 @@ export function openJob(root, signal, name) {
  * @param {AbortSignal} signal
  */
 function panels(latest, signal) {
-  const dialog = /** @type {HTMLDialogElement} */ (element("dialog"));
-  dialog.ariaLabel = "Cancel the job";
+  const actions = new Actions();
   const curves = followCurves(signal, ({ now }) => {
     return latest.started
       ? { query: { job: latest.id }, version: latest.ended ?? Math.floor(now / 5000) }
@@ -71,12 +73,19 @@ function panels(latest, signal) {
     /** @returns {Promise<{ words: string[] } | null>} */ async (_, signal) =>
       latest.may_access ? api(jobPath(latest.id, "command"), { signal }) : null,
   );
-  const hint = follow(
-    signal,
-    () => [latest.state],
-    /** @returns {Promise<string | null>} */ async (_, signal) =>
-      latest.may_access && !isActive(latest) ? api(jobPath(latest.id, "hint"), { signal }) : null,
-  );
+  /** @type {(what: string, isWanted: () => boolean, id?: () => string) => { value?: any }} */
+  const followPart = (what, isWanted, id = () => latest.id) =>
+    follow(
+      signal,
+      // A tracker prints its link some time after the start.
+      ({ now }) => [latest.state, isWanted(), id(), what === "links" && isActive(latest) && Math.floor(now / 15_000)],
+      async (_, signal) => (isWanted() ? api(jobPath(id(), what), { signal }) : null),
+    );
+  const error = followPart("error", () => hasErrorLine(latest));
+  const hint = followPart("hint", () => hasErrorLine(latest) || (latest.may_access && !isActive(latest)));
+  const links = followPart("links", () => latest.may_access && latest.started !== null, () => taskOf(latest));
+  const hasElements = latest.may_access && latest.array && !latest.details?.service;
+  const elements = hasElements && elementsCard(signal, () => latest, actions);
   const [log, files, ports] = [logCard(signal), filesCard(signal), portsCard(signal)];
   // An admin may read the log of another user's job, but not its files or ports.
   /** @type {(job: Job) => Child} */
@@ -86,16 +95,13 @@ function panels(latest, signal) {
       : [files.draw(job), ports(job)];
   return (/** @type {Job} */ job, /** @type {number} */ now) => {
     latest = job;
-    const onclick = () => askToCancel(dialog, job);
     const heading = h(
       "div.toolbar",
       { key: "heading" },
       h("h1", {}, job.name || job.id),
       statePill(stateOf(job)),
       user(job.owner),
-      job.may_access &&
-        isActive(job) &&
-        h("button.danger.push", { id: "cancel", onclick }, "Cancel job"),
+      actions.buttons(job),
     );
     const hidden = h(
       "p.card.empty",
@@ -105,22 +111,41 @@ function panels(latest, signal) {
     const about = card(
       "Details",
       false,
-      h("div.padded", {}, details(job, line.value?.words ?? [], hint.value, now)),
+      h("div.padded", {}, details(job, line.value?.words ?? [], links.value ?? [], now)),
     );
     const main = job.may_access ? h("div.log", {}, log(job)) : hidden;
     const side = h("div.stack", {}, about, job.may_access && inside(job));
     const reason = job.reason && h("p.lead", { key: "reason" }, reasonOf(job, now));
-    return [heading, reason, curves(), h("div.columns", { key: "columns" }, main, side), dialog];
+    const failure =
+      (error.value || hint.value) &&
+      h(
+        "div.card.failure",
+        { key: "failure", role: "region", "aria-label": "Failure" },
+        error.value && h("code", {}, error.value),
+        // The browser may be on another machine.
+        hint.value && h("p.muted", {}, `Hint: ${hint.value} (on the machine that runs gpuvine web)`),
+      );
+    return [
+      heading,
+      reason,
+      problem(actions.error),
+      failure,
+      curves.draw(),
+      elements && elements(job, now),
+      h("div.columns", { key: "columns" }, main, side),
+      processesCard(curves.history(), "job"),
+      actions.dialog,
+    ];
   };
 }
 
 /**
  * @param {Job} job
  * @param {string[]} words Its options, `--` and its command.
- * @param {string | null | undefined} hint How to repeat it, if it has failed.
+ * @param {string[]} links The http(s) addresses of its runs in experiment trackers.
  * @param {number} now
  */
-function details(job, words, hint, now) {
+function details(job, words, links, now) {
   const at = (/** @type {string | null} */ time) => time && clock(time, now);
   const ahead = (/** @type {string | null} */ time) =>
     time && `${at(time)}, in ${between(now, time)}`;
@@ -155,8 +180,7 @@ function details(job, words, hint, now) {
     ["Time limit", !job.ends_by && job.time_limit_secs !== null && duration(job.time_limit_secs)],
     ["Ended", at(job.ended)],
     ["Exit code", job.exit_code],
-    // The browser may be on another machine.
-    ["Hint", hint && `${hint} (on the machine that runs gpuvine web)`],
+    ["Links", links.length > 0 && links.map((href) => h("a.link.clip", { href, target: "_blank", rel: "noopener noreferrer" }, href))],
     ["Attempt", job.attempt > 1 && job.attempt],
     ["Notifications", job.notify && [`to ${job.notify.host}`, job.notify.deliveries.map(delivery)]],
   ]);
@@ -183,51 +207,7 @@ function gpusOf(job) {
   }
   const lists = [...byModel].map(([model, all]) => {
     const indexes = `${all.length === 1 ? "index" : "indexes"} ${all.join(", ")}`;
-    return `${all.length} × ${shortModel(model)} (${indexes})`;
+    return `${all.length} × ${shortModel({ model, uuid: job.gpu_uuids[0] })} (${indexes})`;
   });
   return lists.join(", ") || gpusWanted(job);
-}
-
-/**
- * @param {HTMLDialogElement} dialog
- * @param {Job} job
- */
-function askToCancel(dialog, job) {
-  const cancel = async () => {
-    show(true);
-    try {
-      await api(jobPath(job.id, "cancel"), { method: "POST" });
-      dialog.close();
-    } catch (error) {
-      show(false, toApiError(error));
-    }
-  };
-  const effect = job.details?.service
-    ? "The service ends, with all its replicas and connections."
-    : job.state === "waiting"
-      ? "It leaves the queue."
-      : "It gets SIGTERM, and SIGKILL after its grace period.";
-  /** @type {(isBusy: boolean, error?: ApiError) => void} */
-  const show = (isBusy, error) => {
-    const keep = h(
-      "button",
-      { autofocus: true, onclick: () => dialog.close() },
-      isBusy ? "Close" : "Keep it",
-    );
-    const confirm = h(
-      "button.danger",
-      { id: "confirm", disabled: isBusy, onclick: cancel },
-      isBusy ? "Cancelling…" : "Cancel job",
-    );
-    const question = h("h2", {}, `Cancel ${job.name} of ${job.owner}?`);
-    render(
-      dialog,
-      question,
-      h("p.muted", {}, effect),
-      problem(error),
-      h("div.actions", {}, keep, confirm),
-    );
-  };
-  show(false);
-  dialog.showModal();
 }

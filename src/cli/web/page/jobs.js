@@ -2,14 +2,14 @@
 
 /** @import { Job, JobPage, State, View } from "./types.js" */
 /** @import { Column } from "./parts.js" */
-import { api } from "./api.js";
+import { api, jobPath } from "./api.js";
 import { h, render } from "./dom.js";
 import { between, count, measure, userClass } from "./format.js";
 import { openJob } from "./job.js";
-import { choice, chosen, gpusWanted, jobAddress, missing, nodeLinks } from "./parts.js";
+import { choice, chosen, gpusWanted, hasErrorLine, jobAddress, missing, nodeLinks } from "./parts.js";
 import { problem, reasonOf, stateOf, statePill, table, user } from "./parts.js";
 import { expectedStart } from "./queue.js";
-import { follow, setParams, watch } from "./store.js";
+import { follow, notify, setParams, watch } from "./store.js";
 
 const PAGE_SIZE = 100;
 
@@ -37,6 +37,7 @@ export const jobs = {
       /** @returns {Promise<JobPage>} */
       (state, signal) => api("/v1/mesh/jobs", { query: queryOf(state), signal }),
     );
+    const errorOf = errorLines(signal);
     watch(signal, (state) => {
       const { value: page, error } = list;
       const toolbar = h(
@@ -47,7 +48,7 @@ export const jobs = {
         h("div.toolbar.push", {}, pageButtons(page, state)),
       );
       const rows = page?.jobs.length
-        ? table(columns(state), page.jobs, (job) => job.id)
+        ? table(columns(state, errorOf), page.jobs, (job) => job.id)
         : h("p.empty", {}, page ? "No such job." : "Loading…");
       render(root, toolbar, problem(error), missing(page?.silent), h("div.card", {}, rows));
     });
@@ -57,7 +58,30 @@ export const jobs = {
 /** @param {State} state */
 function queryOf({ params, filter }) {
   const state = STATES[chosen(params, "state", STATES)].states;
-  return { state, text: filter.trim(), limit: PAGE_SIZE, page: params.get("page") ?? "" };
+  const page = params.get("page") ?? "";
+  return { state, text: filter.trim(), limit: PAGE_SIZE, page, sort: params.get("sort") ?? "" };
+}
+
+/**
+ * Returns a function that gives the error line of an ended job once that is loaded. Each line needs
+ * the job's node, so they are loaded one at a time.
+ * @param {AbortSignal} signal
+ */
+function errorLines(signal) {
+  /** @type {Map<string, string | null>} */
+  const lines = new Map();
+  let loading = Promise.resolve();
+  const load = async (/** @type {string} */ id) => {
+    lines.set(id, await api(jobPath(id, "error"), { signal }).catch(() => null));
+    notify();
+  };
+  return (/** @type {Job} */ job) => {
+    if (job.ended && hasErrorLine(job) && !lines.has(job.id)) {
+      lines.set(job.id, null);
+      loading = loading.then(() => load(job.id));
+    }
+    return lines.get(job.id);
+  };
 }
 
 /**
@@ -87,11 +111,12 @@ function timeOf({ submitted, started, ended, state, details }, now) {
 /**
  * @param {Job} job
  * @param {number} now
+ * @param {string | null | undefined} error
  */
-function detailOf(job, now) {
+function detailOf(job, now, error) {
   const left = job.ends_by && `at most ${between(now, job.ends_by)} more`;
   const ran = job.started && job.ended && `ran ${between(job.started, job.ended)}`;
-  const text = [reasonOf(job, now), ran || left].filter(Boolean).join("; ");
+  const text = [error, reasonOf(job, now), ran || left].filter(Boolean).join("; ");
   return [expectedStart(job, now), " ", h("span.muted", { title: text }, text)];
 }
 
@@ -110,9 +135,10 @@ function loadsByJob({ mesh }) {
 
 /**
  * @param {State} state
+ * @param {ReturnType<typeof errorLines>} errorOf
  * @returns {Column<Job>[]}
  */
-function columns(state) {
+function columns(state, errorOf) {
   const [{ now }, loads] = [state, loadsByJob(state)];
   const load = (/** @type {Job} */ job) => {
     const all = loads.get(job.id);
@@ -126,13 +152,15 @@ function columns(state) {
       "Job",
       "",
       (job) => h("a", { href: jobAddress(job.id), "data-item": true }, job.name || job.id),
+      "name",
     ],
-    ["User", "", (job) => user(job.owner)],
-    ["State", "", (job) => statePill(stateOf(job))],
-    ["GPUs", "optional", gpusWanted],
+    ["Id", "optional muted", (job) => h("code", {}, job.id), "id"],
+    ["User", "", (job) => user(job.owner), "owner"],
+    ["State", "", (job) => statePill(stateOf(job)), "state"],
+    ["GPUs", "optional", gpusWanted, "gpus"],
     ["Utilization", "optional", load],
-    ["Node", "optional", (job) => nodeLinks(job, "a", NODES_MAX)],
-    ["Time", "number", (job) => timeOf(job, now)],
-    ["Details", "optional wide", (job) => detailOf(job, now)],
+    ["Node", "optional", (job) => nodeLinks(job, "a", NODES_MAX), "node"],
+    ["Time", "number", (job) => timeOf(job, now), "time"],
+    ["Details", "optional wide", (job) => detailOf(job, now, errorOf(job))],
   ];
 }

@@ -1,20 +1,18 @@
-// The live log of a job.
-//
-// Each stream has a terminal of its own. The order between the two is not exact, so on a shared
-// one, the cursor movements of progress bars would overwrite the wrong lines.
+// The log of a job: both output streams in one pane, live, with a search and a download.
 
-/** @import { Job } from "./types.js" */
-import { ApiError, jobPath, request, toApiError } from "./api.js";
-import { h } from "./dom.js";
+/** @import { Job, LogLine } from "./types.js" */
+import { ApiError, api, jobPath, request, toApiError } from "./api.js";
+import { h, save } from "./dom.js";
+import { count } from "./format.js";
 import { card, problem } from "./parts.js";
-import { RETRY, address, notify, pause, setParams, whileVisible } from "./store.js";
+import { Screen } from "./screen.js";
+import { RETRY, address, follow, notify, pause, setParams, whileVisible } from "./store.js";
 
-/** Lines of each output with which the log starts. */
-const TAIL = 2000;
+/** The browser keeps a download in memory until it is complete. */
+const DOWNLOAD_MAX_BYTES = 500e6;
 
 /**
- * @typedef {import("./terminal.js").Screen} Screen
- * @typedef {{ screens?: Record<string, Screen>, error?: ApiError, hasEnded?: boolean }} Log
+ * @typedef {{ screen: Screen, error?: ApiError, hasEnded?: boolean, isCut?: boolean }} Log
  */
 
 /**
@@ -23,7 +21,9 @@ const TAIL = 2000;
  */
 export function taskOf(job) {
   if (!job.array && !job.gang) return job.id;
-  const first = /^\d+/.exec(job.array?.spec ?? "")?.[0] ?? "0";
+  // The log that explains a failure comes first.
+  const failed = job.details?.service ? undefined : job.array?.failures?.[0]?.indexes;
+  const first = /^\d+/.exec(failed ?? job.array?.spec ?? "")?.[0] ?? job.gang?.failed ?? 0;
   return `${job.id}.${address().params.get("task") ?? latestReplica(job) ?? first}`;
 }
 
@@ -41,46 +41,71 @@ function latestReplica({ array, details }) {
  * @param {AbortSignal} signal
  */
 export function logCard(signal) {
-  let open = { task: "", log: /** @type {Log} */ ({}), stop: new AbortController() };
+  let open = { task: "", log: newLog(), stop: new AbortController() };
+  const found = labelled(new Screen(), "lines that were found");
+  const search = follow(
+    signal,
+    ({ params }) => [open.task, params.get("find")],
+    async ({ params }, signal) => {
+      const text = params.get("find");
+      if (!text || !open.task) return undefined;
+      /** @type {{ lines: LogLine[], has_more: boolean }} */
+      const answer = await api(jobPath(open.task, "search"), { query: { text }, signal });
+      found.clear();
+      found.add(answer.lines);
+      const more = answer.has_more ? "the first " : "";
+      return { text, summary: `${more}${count(answer.lines.length, "line")} with “${text}”` };
+    },
+  );
+  /** @type {{ isBusy?: boolean, error?: ApiError }} */
+  const saving = {};
+
   return (/** @type {Job} */ job) => {
     const task = taskOf(job);
     const mayHaveOutput =
       job.started !== null || job.state !== "waiting" || job.attempt > 1 || !!job.details?.service;
-    if (task !== open.task && mayHaveOutput) {
+    if (!mayHaveOutput) return card("Log", false, h("p.empty", {}, "The log begins when the job starts."));
+    if (task !== open.task) {
       open.stop.abort();
-      open = { task, log: {}, stop: new AbortController() };
+      open = { task, log: newLog(), stop: new AbortController() };
       void followLog(task, open.log, AbortSignal.any([signal, open.stop.signal]));
     }
-    const { screens, error, hasEnded } = open.log;
-    const isLive = job.state === "running" && !hasEnded && !error;
-    const aside = [
-      isLive && h("span.pill.good", {}, "live"),
-      task !== job.id && taskField(job, task),
-    ];
-    const none = h(
-      "p.empty",
+
+    const { screen, error, hasEnded, isCut } = open.log;
+    const text = address().params.get("find") ?? "";
+    const onchange = (/** @type {{ target: HTMLInputElement }} */ { target }) =>
+      setParams({ find: target.value });
+    const onclick = () => download(task, saving);
+    const tools = h(
+      "div.toolbar.push",
       {},
-      mayHaveOutput ? "Loading…" : "The log begins when the job starts.",
+      task !== job.id && taskField(job, task),
+      h("input.find", { type: "search", placeholder: "Search", "aria-label": "Search the log", value: text, onchange, onsearch: onchange }),
+      h("button", { disabled: saving.isBusy, onclick }, saving.isBusy ? "Saving…" : "Download"),
     );
-    return card("Log", aside, problem(error), screens ? panes(screens) : none);
+    const isLive = job.state === "running" && !hasEnded && !error;
+    const result = text && search.value?.text === text ? search.value : undefined;
+    const remark = text
+      ? (result?.summary ?? "searching the whole log…")
+      : (isCut || screen.isCut) && "earlier output is left out; search and download have it";
+    const pane = h("div.screens", {}, remark && h("div.divider", {}, remark), (result ? found : screen).element);
+    const problems = [error, saving.error, text ? search.error : undefined].map(problem);
+    return card("Log", [isLive && h("span.pill.good", {}, "live"), tools], problems, pane);
   };
 }
 
-/** @param {Record<string, Screen>} screens A stream without output has no pane. */
-function panes({ stdout, stderr }) {
-  if (stderr.isEmpty || stdout.isEmpty) {
-    return h("div.screens", {}, (stderr.isEmpty ? stdout : stderr).element);
-  }
-  const isSwapped = address().params.get("large") === "stderr";
-  const onclick = () => setParams({ large: isSwapped ? "" : "stderr" });
-  const button = h("button.plain", { onclick }, `Enlarge ${isSwapped ? "stdout" : "stderr"}`);
-  return h(
-    "div.screens",
-    { class: isSwapped ? "small-stdout" : "small-stderr" },
-    stdout.element,
-    h("div.divider", {}, h("span", {}, "↑ stdout · ↓ stderr"), button),
-    stderr.element,
-  );
+/** @returns {Log} */
+function newLog() {
+  return { screen: labelled(new Screen(), "output") };
+}
+
+/**
+ * @param {Screen} screen
+ * @param {string} label
+ */
+function labelled(screen, label) {
+  Object.assign(screen.element, { ariaLabel: label, role: "region" });
+  return screen;
 }
 
 /**
@@ -92,44 +117,35 @@ function taskField(job, task) {
     if (target.validity.valid) setParams({ task: target.value });
   };
   const max = job.gang && job.gang.nodes - 1;
-  const field = h("input", { type: "number", min: 0, max, value: task.split(".").pop(), onchange });
+  const value = task.split(".").pop();
+  // The key replaces a field in which the user has typed when the table chooses another element.
+  const field = h("input", { key: value, type: "number", min: 0, max, value, onchange });
   const label = job.details?.service ? "Replica" : "Element";
-  return h("label.toolbar.push.muted", {}, job.gang ? "Node rank" : label, field);
+  return h("label.toolbar.muted", {}, job.gang ? "Node rank" : label, field);
 }
 
 /**
- * Reads the log to its end. After a lost connection or a hidden tab, it continues where it was,
- * or with the last lines if it has missed more.
+ * Reads the log to its end. After a lost connection or a hidden tab, it reads the last lines again.
  * @param {string} task
  * @param {Log} log
  * @param {AbortSignal} signal
  */
 async function followLog(task, log, signal) {
-  // The board does not need the terminal, so it is loaded only here.
-  const { Screen } = await import("./terminal.js");
-  const screens = { stdout: new Screen(), stderr: new Screen() };
-  for (const [name, { element }] of Object.entries(screens)) {
-    Object.assign(element, { ariaLabel: name, role: "region" });
-  }
-  log.screens = screens;
-  notify();
-  /** @type {Record<string, number>} */
-  let next = {};
   while (!signal.aborted && !log.hasEnded) {
     const visible = await whileVisible(signal);
     try {
-      const query = { ...next, tail: TAIL };
-      const options = { query, signal: visible, isStream: true };
-      const response = await request(jobPath(task, "log"), options);
-      for await (const piece of jsonLines(response)) {
-        if (piece.error) throw new ApiError(piece.error);
-        if (log.error) {
-          log.error = undefined;
-          notify();
-        }
-        await show(screens, piece);
-        next = piece.next ?? next;
-        log.hasEnded = piece.ended;
+      const response = await request(jobPath(task, "lines"), { signal: visible, isStream: true });
+      let isFirst = true;
+      for await (const news of jsonLines(response)) {
+        if (news.error) throw new ApiError(news.error);
+        if (isFirst) log.screen.clear();
+        isFirst = false;
+        log.screen.add(news.lines);
+
+        const isCut = news.is_cut || log.screen.isCut;
+        const needsRedraw = log.error || log.isCut !== isCut;
+        Object.assign(log, { error: undefined, isCut, hasEnded: news.ended });
+        if (needsRedraw) notify();
       }
     } catch (error) {
       if (!visible.aborted) log.error = toApiError(error);
@@ -140,18 +156,41 @@ async function followLog(task, log, signal) {
 }
 
 /**
- * A note about both streams goes to each that has output.
- * @param {Record<string, Screen>} screens
- * @param {{ stream?: string, base64?: string, note?: string }} piece
+ * Saves all that a task has written so far, unchanged.
+ * @param {string} task
+ * @param {{ isBusy?: boolean, error?: ApiError }} state
  */
-async function show(screens, { stream, base64, note }) {
-  const used = Object.values(screens).filter((screen) => !screen.isEmpty);
-  const ofBoth = used.length > 0 ? used : [screens.stdout];
-  for (const screen of stream ? [screens[stream]] : ofBoth) {
-    if (base64) await screen.write(Uint8Array.from(atob(base64), (it) => it.charCodeAt(0)));
-    if (note) await screen.note(note);
-    if (!used.includes(screen)) notify();
+async function download(task, state) {
+  Object.assign(state, { isBusy: true, error: undefined });
+  notify();
+  const stop = new AbortController();
+  try {
+    const options = { query: { follow: "false" }, isStream: true, signal: stop.signal };
+    /** @type {BlobPart[]} */
+    const parts = [];
+    let bytes = 0;
+    let hasEnded = false;
+    for await (const piece of jsonLines(await request(jobPath(task, "log"), options))) {
+      if (piece.error) throw new ApiError(piece.error);
+      if (piece.note) parts.push(`\n[${piece.note}]\n`);
+      const data = Uint8Array.from(atob(piece.base64 ?? ""), (letter) => letter.charCodeAt(0));
+      parts.push(data);
+      bytes += data.length;
+      hasEnded = piece.ended;
+      if (bytes > DOWNLOAD_MAX_BYTES) break;
+    }
+    if (!hasEnded) {
+      const why = bytes > DOWNLOAD_MAX_BYTES ? "is too large for a browser" : "has broken off";
+      const hints = [`to save it: gpuvine logs ${task} > FILE`];
+      throw new ApiError({ code: "failed", message: `the log ${why}`, hints });
+    }
+    save(`${task}.log`, new Blob(parts));
+  } catch (error) {
+    state.error = toApiError(error);
   }
+  stop.abort();
+  state.isBusy = false;
+  notify();
 }
 
 /** @param {Response} response */

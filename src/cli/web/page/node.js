@@ -11,11 +11,13 @@ import {
   chosen,
   facts,
   jobAddress,
+  notesOf,
   silence,
   statePill,
   table,
   user,
 } from "./parts.js";
+import { processesCard } from "./processes.js";
 import { watch } from "./store.js";
 
 /** @type {Record<string, { title: string, hours: number }>} */
@@ -55,7 +57,7 @@ export function openNode(root, signal, name) {
     const { hours } = PERIODS[chosen(state.params, "period", PERIODS)];
     const since = new Date(state.now - hours * 3_600_000).toISOString();
     const version = [hours, Math.floor(state.now / (hours > 1 ? 60_000 : 5000))];
-    return node?.gpus.length ? { query: { node: node.id, since }, version } : undefined;
+    return node && { query: { node: node.id, since }, version };
   });
   watch(signal, (state) => {
     const node = find(state);
@@ -76,7 +78,8 @@ export function openNode(root, signal, name) {
       : h("p.empty", {}, "This node has no GPUs.");
     const about = card("Details", false, h("div.padded", {}, details(node)));
     const both = h("div.columns", { key: "columns" }, h("div.card", {}, gpus), about);
-    render(root, heading, node.note && h("p.lead", {}, node.note), curves(), both);
+    const notes = notesOf(node) && h("p.lead", {}, notesOf(node));
+    render(root, heading, notes, curves.draw(), both, processesCard(curves.history(), "node"));
   });
 }
 
@@ -114,7 +117,7 @@ function columns(now) {
   const memory = (/** @type {Gpu} */ { memory_used_bytes: used, memory_bytes: all }) =>
     `${used === null ? UNKNOWN : gib(used)} / ${gib(all)} GiB`;
   return [
-    ["GPU", "", (gpu) => [gpu.index, h("span.muted.optional", {}, ` ${shortModel(gpu.model)}`)]],
+    ["GPU", "", (gpu) => [gpu.index, h("span.muted.optional", {}, ` ${shortModel(gpu)}`)]],
     ["Job", "", use],
     ["Load", "number", (gpu) => measure(gpu.utilization, "%")],
     ["Memory", "number", memory],

@@ -5,10 +5,12 @@
 /** @import { Child } from "./dom.js" */
 import { h } from "./dom.js";
 import { clock, count, duration, shortModel, userClass } from "./format.js";
-import { setParams } from "./store.js";
+import { address, setParams } from "./store.js";
 
 /** Most nodes that a notice names. */
 const NAMED_MAX = 3;
+
+const COLLATOR = new Intl.Collator("en", { numeric: true });
 
 /** @type {Record<string, string>} The colours of the states of jobs, nodes and services. */
 const TONES = {
@@ -63,7 +65,9 @@ export function reasonOf({ reason }, now) {
 
 /** @param {Job} job */
 export function gpusWanted(job) {
-  const gpus = count(job.gpus.length || job.gpus_needed, "GPU");
+  const running = job.details?.running;
+  const number = running ? (running.gpus ?? 0) : job.gpus.length || job.gpus_needed;
+  const gpus = job.gpu_model ? `${number} ${job.gpu_model}` : count(number, "GPU");
   return job.gang ? `${job.gang.nodes} × ${gpus}` : gpus;
 }
 
@@ -74,7 +78,8 @@ export function gpusWanted(job) {
  * @param {number} most The others are only counted.
  */
 export function nodeLinks(job, selector, most = Infinity) {
-  const names = job.gang?.tasks.map((task) => task.node_name) ?? [job.node_name ?? ""];
+  const ofParts = job.details?.running?.nodes ?? job.gang?.tasks.map((task) => task.node_name);
+  const names = ofParts ?? [job.node_name ?? ""];
   if (!names[0]) return false;
   const links = names
     .slice(0, most)
@@ -84,9 +89,20 @@ export function nodeLinks(job, selector, most = Infinity) {
 
 /** @param {MeshNode} node Its GPUs by model: `8 × H100`. */
 export function models(node) {
-  const names = node.gpus.map((gpu) => shortModel(gpu.model));
+  const names = node.gpus.map((gpu) => shortModel(gpu));
   const counted = (/** @type {string} */ name) => names.filter((it) => it === name).length;
   return [...new Set(names)].map((name) => `${counted(name)} × ${name}`).join(", ");
+}
+
+/** @param {MeshNode} node Its problems, and what its jobs can exceed. */
+export function notesOf({ note, not_enforced: limits = [] }) {
+  const exceedable = limits.length > 0 && `not enforced: ${limits.join(", ")}`;
+  return [note, exceedable].filter(Boolean).join("; ");
+}
+
+/** @param {Job} job Whether the user can read the error of a failed job or element. */
+export function hasErrorLine({ may_access: mayAccess, state, array, details }) {
+  return mayAccess && !details?.service && (array ? array.failed > 0 : state === "failed");
 }
 
 /** @param {MeshNode} node Why its values are old, if they are. */
@@ -137,10 +153,39 @@ export function choice(name, options, value) {
 }
 
 /**
- * A column of a table: its title, its classes, and the content of its cell in a row.
+ * A column of a table: its title, its classes, the content of its cell in a row, and if the table
+ * can be sorted by it, its name in the parameter `sort`.
  * @template T
- * @typedef {[string, string, (row: T) => Child]} Column
+ * @typedef {[string, string, (row: T) => Child, string?]} Column
  */
+
+/**
+ * The rows in the order that the user has chosen.
+ * @template {object} T
+ * @param {T[]} rows
+ * @param {(row: T, column: string) => unknown} valueOf
+ */
+export function sorted(rows, valueOf) {
+  const sort = address().params.get("sort");
+  if (!sort) return rows;
+  const text = (/** @type {T} */ row) => String(valueOf(row, sort.replace(/^-/, "")) ?? "");
+  const direction = sort.startsWith("-") ? -1 : 1;
+  return rows.toSorted((one, other) => direction * COLLATOR.compare(text(one), text(other)));
+}
+
+/**
+ * A click sorts by the column, a second one reverses that, and a third one undoes it.
+ * @template T
+ * @param {Column<T>} column
+ */
+function heading([title, kind, , name]) {
+  if (!name) return h("th", { class: kind, scope: "col" }, title);
+  const steps = [name, `-${name}`];
+  const step = steps.indexOf(address().params.get("sort") ?? "");
+  const onclick = () => setParams({ sort: steps[step + 1] ?? "", page: "" });
+  const props = { class: kind, scope: "col", "aria-sort": ["ascending", "descending"][step] };
+  return h("th", props, h("button.plain", { onclick }, title));
+}
 
 /**
  * @template T
@@ -150,7 +195,7 @@ export function choice(name, options, value) {
  * @param {T} [total]
  */
 export function table(columns, rows, keyOf, total) {
-  const head = columns.map(([title, kind]) => h("th", { class: kind, scope: "col" }, title));
+  const head = columns.map(heading);
   const line = (/** @type {T} */ row) => {
     const cells = columns.map(([, kind, cell]) => h("td", { class: kind }, cell(row)));
     return h("tr", { key: keyOf(row) }, cells);

@@ -41,10 +41,11 @@ export function curvesByGpu(history) {
  */
 function common(node, gpu) {
   const [job] = gpu.jobs;
+  const task = job?.elements ? `?task=${job.elements.split("-").pop()}` : "";
   return {
     key: gpu.uuid,
     class: job ? `taken ${userClass(job.owner)}` : kindOf(gpu),
-    href: job && gpu.jobs.length === 1 ? jobAddress(job.id) : nodeAddress(node.id),
+    href: job && gpu.jobs.length === 1 ? jobAddress(job.id) + task : nodeAddress(node.id),
   };
 }
 
@@ -63,7 +64,7 @@ function describe(node, gpu, now) {
   const load = [measure(gpu.utilization, "%"), `${used} of ${gib(gpu.memory_bytes)} GiB`];
   load.push(measure(gpu.power_watts, " W"), measure(gpu.temperature, " °C"));
   const state = jobs.length ? jobs : [reservation(gpu)?.join(" ") ?? gpu.why ?? gpu.state];
-  return [`${node.name}, GPU ${gpu.index}: ${gpu.model}`, ...state, load.join(" · ")].join("\n");
+  return [`${node.name}, GPU ${gpu.index}: ${shortModel(gpu)}`, ...state, load.join(" · ")].join("\n");
 }
 
 /**
@@ -102,7 +103,8 @@ function takenBody(gpu, points) {
   const lastUse = points.findLast(([, load]) => load > 0) ?? points[0];
   const isIdle = lastUse !== undefined && last - lastUse[0] >= IDLE_AFTER;
   const warning = gpu.jobs.some((job) => job.gives_way) ? "preempted" : isIdle && "idle";
-  const [{ name }, ...others] = gpu.jobs;
+  const [job, ...others] = gpu.jobs;
+  const name = job.elements ? `${job.name}.${job.elements}` : job.name;
   const owners = [...new Set(gpu.jobs.map((job) => job.owner))].join(", ");
   return [
     h("b.name.clip", {}, others.length ? `${gpu.jobs.length} jobs` : name),
@@ -183,7 +185,7 @@ export function compactNode(node, gpus, { now }) {
   const free = gpus.filter((gpu) => kindOf(gpu) === "free").length;
   const age = node.age_secs === null ? "no answer" : `${between(0, node.age_secs * 1000)} old`;
   const aside = node.is_silent ? h("span.old", {}, age) : free > 0 && h("span.good", {}, free);
-  const title = `${node.name}: ${free} of ${gpus.length} free, ${shortModel(gpus[0].model)}`;
+  const title = `${node.name}: ${free} of ${gpus.length} free, ${shortModel(gpus[0])}`;
   const link = { href: nodeAddress(node.id), title, "data-item": true };
   return h(
     "div.small-node",

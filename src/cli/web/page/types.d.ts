@@ -19,6 +19,7 @@ export interface MeshNode {
   is_silent: boolean;
   age_secs: number | null;
   note: string | null;
+  not_enforced?: string[];
   cpus: number;
   memory_bytes: number;
   labels: Record<string, string>;
@@ -43,6 +44,7 @@ export interface Gpu {
     id: string;
     name: string;
     owner: string;
+    elements?: string;
     since: string;
     ends_by: string | null;
     gives_way: boolean;
@@ -58,6 +60,8 @@ export interface Job {
   gpus_needed: number;
   node_name: string | null;
   gpus: string[];
+  gpu_uuids: string[];
+  gpu_model?: string;
   attempt: number;
   command?: string;
   submitted: string | null;
@@ -75,15 +79,42 @@ export interface Job {
     failed: number;
     cancelled: number;
     running_indexes?: string;
+    failures?: { indexes: string }[];
   };
-  cause?: unknown;
-  details?: { service?: { spec: { most: number } } };
-  gang?: { nodes: number; tasks: { node_name: string }[] };
+  cause?: { kind: string } | null;
+  details?: {
+    held?: boolean;
+    running?: { nodes: string[]; gpus?: number };
+    service?: { spec: { most: number } };
+    shares_task?: boolean;
+  };
+  gang?: { nodes: number; failed: number | null; tasks: { node_name: string }[] };
   notify?: { host: string; deliveries: Delivery[] };
   may_access: boolean;
   position: number | null;
   expected_start: string | null;
   time_limit_secs: number | null;
+}
+
+export interface ArrayElement extends Job {
+  index: number;
+  last_line: string | null;
+}
+
+export interface LogLine {
+  id: string;
+  stream: "stdout" | "stderr";
+  text: string | null;
+}
+
+export interface TaskProcess {
+  job: string;
+  owner: string;
+  pid: number;
+  program: string;
+  cpu_percent: number;
+  memory_bytes: number;
+  gpu_memory_bytes: number | null;
 }
 
 export interface Delivery {
@@ -156,6 +187,8 @@ export interface History {
     curves: Curves[];
     tenures: Tenure[];
     tenures_omitted: number;
+    machine?: { at: number[]; cpu_percent: number[]; memory_bytes: number[] };
+    processes?: TaskProcess[];
   }[];
   silent: SilentNode[];
 }

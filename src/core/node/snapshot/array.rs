@@ -6,11 +6,15 @@ use super::{JobPlace, JobReason, JobSnapshot, JobStatus};
 use crate::core::jobs::{ArrayProgress, EarlierAttempt, JobRecord, JobState};
 use crate::core::node::Node;
 use crate::model::array::{Array, Batch, Indexes};
+use crate::model::command_line::RunningElements;
 use crate::model::exit_status::ExitStatus;
 use crate::model::id::{Attempt, JobId};
 use crate::model::stream::Offsets;
 use crate::model::task::Outcome;
 use crate::model::time::Instant;
+
+/// Most running tasks of an array whose elements are named. A larger mesh is shown without names.
+const NAMED_TASKS_MAX: usize = 128;
 
 /// How far an array is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +40,14 @@ pub struct ArraySnapshot {
     /// Which elements are in which state.
     #[doc(hidden)]
     pub positions: ElementPositions,
+}
+
+impl ArraySnapshot {
+    /// Whether elements wait because as many as its `%N` allows are running.
+    pub(super) fn is_throttled(&self) -> bool {
+        let waits = self.positions.waiting.iter().any(|(_, count)| *count > 0);
+        waits && self.spec.at_once.is_some_and(|most| self.running >= most)
+    }
 }
 
 /// Runs of elements: the position of the first one, and their number.
@@ -181,6 +193,32 @@ impl Node {
         self.has_running_batch(spec.id) || spec.service().is_some() && !state.is_ended() && !waits()
     }
 
+    /// Where the elements of an array run. `None` for another job, or if none runs.
+    pub(super) fn running_elements(&self, record: &JobRecord) -> Option<Box<RunningElements>> {
+        let indexes = &record.spec.array.as_ref()?.indexes;
+        let mut running = RunningElements::default();
+        for record in self.jobs.batches(record.spec.id) {
+            let (JobState::Running { place, .. }, Some(batch)) =
+                (&record.state, &record.spec.batch)
+            else {
+                continue;
+            };
+            running.gpus += place.gpus.len();
+            if let Err(at) = running.nodes.binary_search(&place.name) {
+                running.nodes.insert(at, place.name.clone());
+            }
+
+            let first = indexes.get(batch.first);
+            let last = indexes.get(batch.first + batch.count.saturating_sub(1));
+            if running.tasks.len() < NAMED_TASKS_MAX {
+                running
+                    .tasks
+                    .extend(first.zip(last).map(|(first, last)| (record.spec.id, first, last)));
+            }
+        }
+        (!running.nodes.is_empty()).then(|| Box::new(running))
+    }
+
     pub(super) fn array_snapshot(&self, record: &JobRecord) -> Option<ArraySnapshot> {
         let (spec, progress) = (record.spec.array.clone()?, record.progress.as_deref()?);
         let running = self.jobs.batches(record.spec.id).filter(|batch| !waits(batch)).count();
@@ -276,7 +314,11 @@ impl Node {
         }
         let earlier = batches.into_iter().filter(|batch| attempt_of(batch) < attempt);
         let earlier = earlier.filter_map(|batch| earlier_attempt(batch, position)).collect();
-        let command_line = record.spec.command_line.as_deref().cloned();
+        let mut command_line = record.spec.command_line.as_deref().cloned();
+        if let Some(line) = &mut command_line {
+            let count = batch.and_then(|batch| Some(batch.spec.batch.as_ref()?.count));
+            line.details.shares_task = count != Some(1);
+        }
         let mut job = JobSnapshot { earlier, array: None, command_line, ..job };
         if record.is_unwanted(position) && !job.state.is_ended() {
             job.reason = Some(JobReason::Cancelling);

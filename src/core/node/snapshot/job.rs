@@ -220,7 +220,11 @@ impl Node {
                 job.reason = self.reason_to_wait(record, job.only_on.clone(), now);
                 job.refusals = self.refusals(waiting.spec.id, now);
                 if job.array.as_ref().is_some_and(|array| array.running > 0) {
-                    let of_next = job.reason.take().filter(JobReason::is_of_queue);
+                    let is_throttled = job.array.as_ref().is_some_and(ArraySnapshot::is_throttled);
+                    let of_next = job.reason.take().filter(|reason| {
+                        reason.is_of_queue()
+                            || is_throttled && matches!(reason, JobReason::AtOnce { .. })
+                    });
                     let of_next = of_next.filter(|_| record.spec.service().is_none());
                     job.reason = record.cancelled.then_some(JobReason::Cancelling).or(of_next);
                     job.state = JobStatus::Running;
@@ -344,6 +348,7 @@ impl Node {
                 line.details.held = record.held;
                 line.details.temporary_nodes.clear();
                 line.details.standing = standing;
+                line.details.running = self.running_elements(record);
                 line.details.failing_nodes = self.failing_nodes(record, now);
                 line
             }),

@@ -100,7 +100,7 @@ fn curves(
     }
     let step = until.0.saturating_sub(since.0) / question.points as u64 + 1;
     let mut points: BTreeMap<GpuUuid, BTreeMap<u64, Point>> = BTreeMap::new();
-    let mut add = |Sample { at, gpus }: Sample, gap: u64| {
+    let mut add = |Sample { at, gpus, .. }: Sample, gap: u64| {
         for (uuid, load) in gpus.into_iter().filter(|_| (since..=until).contains(&at)) {
             let mut spans = spans.get(&uuid).into_iter().flatten();
             if question.job.is_none() || spans.any(|(from, to)| (from..=to).contains(&&at)) {

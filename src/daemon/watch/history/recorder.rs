@@ -104,11 +104,32 @@ impl Slice {
     }
 }
 
-/// The load of all GPUs at one time, or its mean.
+/// The load of all GPUs and jobs at one time, or its mean.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Sample {
     pub(super) at: WallTime,
     pub(super) gpus: BTreeMap<GpuUuid, Load>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) jobs: Vec<(JobId, JobLoad)>,
+}
+
+/// What the processes of a job use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct JobLoad {
+    /// Processor time in percent of one CPU.
+    #[serde(rename = "cpu")]
+    pub(super) cpu_percent: u32,
+    #[serde(rename = "mib")]
+    pub(super) memory_mib: u32,
+}
+
+impl JobLoad {
+    /// The mean use of CPUs, and the peak of the memory.
+    pub(super) fn summary(loads: impl ExactSizeIterator<Item = Self> + Clone) -> Self {
+        let sum: u64 = loads.clone().map(|load| u64::from(load.cpu_percent)).sum();
+        let cpu_percent = u32::try_from(sum / loads.len().max(1) as u64).unwrap_or(0);
+        Self { cpu_percent, memory_mib: loads.map(|load| load.memory_mib).max().unwrap_or(0) }
+    }
 }
 
 /// Utilization in percent, used memory in MiB, watts and degrees Celsius.
@@ -147,11 +168,14 @@ pub(super) struct Recorder {
     samples: Vec<(Series, Sample)>,
     sampled_at: WallTime,
     coarse: BTreeMap<GpuUuid, Mean>,
+    /// The latest load of each running job, which the next sample takes.
+    pub(super) jobs: BTreeMap<JobId, JobLoad>,
+    coarse_jobs: BTreeMap<JobId, Vec<JobLoad>>,
 }
 
 impl Recorder {
     pub(super) fn has_tasks(&self) -> bool {
-        !self.running.is_empty()
+        !self.running.is_empty() || !self.jobs.is_empty()
     }
 
     pub(super) fn begin(&mut self, lease: &LeaseRecord, waited_ms: Option<u64>, now: WallTime) {
@@ -225,20 +249,30 @@ impl Recorder {
             let details = &figures.details;
             Some((card.uuid.clone(), [percent, mib, details.power_watts, details.temperature]))
         };
-        let sample = Sample { at, gpus: cards.iter().filter_map(load).collect() };
+        let jobs = std::mem::take(&mut self.jobs).into_iter().collect();
+        let sample = Sample { at, gpus: cards.iter().filter_map(load).collect(), jobs };
         self.cards = cards;
         let before = std::mem::replace(&mut self.sampled_at, at);
         self.measure(&sample, before);
-        if before.0 / COARSE_STEP != at.0 / COARSE_STEP && !self.coarse.is_empty() {
+        let has_means = !self.coarse.is_empty() || !self.coarse_jobs.is_empty();
+        if before.0 / COARSE_STEP != at.0 / COARSE_STEP && has_means {
             let means = std::mem::take(&mut self.coarse).into_iter();
             let gpus = means.map(|(uuid, mean)| (uuid, mean.load())).collect();
             let at = WallTime(before.0 - before.0 % COARSE_STEP + COARSE_STEP / 2);
-            self.samples.push((COARSE, Sample { at, gpus }));
+            let loads = std::mem::take(&mut self.coarse_jobs).into_iter();
+            let jobs =
+                loads.map(|(job, loads)| (job, JobLoad::summary(loads.into_iter()))).collect();
+            self.samples.push((COARSE, Sample { at, gpus, jobs }));
         }
         for (uuid, load) in &sample.gpus {
             self.coarse.entry(uuid.clone()).or_default().add(*load);
         }
-        self.samples.extend((!sample.gpus.is_empty()).then_some((FINE, sample)));
+        for (job, load) in &sample.jobs {
+            self.coarse_jobs.entry(*job).or_default().push(*load);
+        }
+        if !sample.gpus.is_empty() || !sample.jobs.is_empty() {
+            self.samples.push((FINE, sample));
+        }
         self.samples.drain(..self.samples.len().saturating_sub(UNWRITTEN_MAX / 10));
         !self.samples.is_empty() || !self.slices.is_empty()
     }

@@ -1,0 +1,100 @@
+//! `gpuvine forward --stop`
+//!
+//! Each process that forwards ports in the background reads a named pipe, and ends when a byte
+//! arrives. Unlike a process id, a pipe without a reader can never reach the wrong process.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use nix::sys::stat::Mode;
+use rustix::fs::OFlags;
+use tokio::io::AsyncReadExt as _;
+use tokio::net::unix::pipe::Receiver;
+use tokio::time::{sleep, timeout};
+
+use crate::api::Code;
+use crate::best_effort;
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::Printer;
+use crate::client::progress::TRY_AGAIN;
+use crate::client::state_home;
+use crate::model::time::Duration;
+
+/// How long a process may take to close its ports.
+const CLOSED_WITHIN: Duration = Duration::from_secs(10);
+
+/// The pipe of this process. `None` if the user's state directory is read-only.
+pub(super) struct Switch(Option<(PathBuf, Receiver)>);
+
+impl Switch {
+    pub(super) fn create(job: &str) -> Self {
+        let create = || {
+            let folder = folder()?;
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
+            let path = folder.join(format!("{job}.{:08x}", rand::random::<u32>()));
+            nix::unistd::mkfifo(&path, Mode::S_IRUSR | Mode::S_IWUSR)?;
+            // With a writer of its own, the pipe never reports an end.
+            let pipe = File::options().read(true).write(true).open(&path)?;
+            io::Result::Ok((path, Receiver::from_file(pipe)?))
+        };
+        Self(create().ok())
+    }
+
+    /// Waits until the user asks this process to end.
+    pub(super) async fn pressed(&mut self) {
+        if let Some((_, pipe)) = &mut self.0
+            && pipe.read_u8().await.is_ok()
+        {
+            return;
+        }
+        std::future::pending().await
+    }
+}
+
+impl Drop for Switch {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|(path, _)| best_effort::remove_file(path));
+    }
+}
+
+/// Ends the processes that forward ports of a job or of its elements.
+pub(super) async fn all(job: &str, printer: &Printer) -> Result<Exit, Failure> {
+    let mut stopped = 0;
+    for entry in fs::read_dir(folder()?).into_iter().flatten().flatten() {
+        if !entry.file_name().to_string_lossy().starts_with(&format!("{job}.")) {
+            continue;
+        }
+        let path = entry.path();
+        if open(&path).and_then(|mut pipe| pipe.write_all(b"x")).is_ok() {
+            let hangs = |_| Code::NotStopped.error("the process that forwards them does not end");
+            timeout(CLOSED_WITHIN, reader_gone(&path)).await.map_err(hangs)?;
+            stopped += 1;
+        }
+        best_effort::remove_file(&path);
+    }
+
+    if stopped == 0 {
+        let told = format!("no port of job {job} is forwarded in the background");
+        return Err(Code::NotRunning.error(told).into());
+    }
+    let answer = serde_json::json!({ "job": job, "stopped": stopped });
+    printer.value(&answer, |_| format!("closed the forwarded ports of job {job}"))
+}
+
+async fn reader_gone(path: &Path) {
+    while open(path).is_ok() {
+        sleep(TRY_AGAIN / 10).await;
+    }
+}
+
+/// Fails if no process reads the pipe.
+fn open(path: &Path) -> io::Result<File> {
+    File::options().write(true).custom_flags(OFlags::NONBLOCK.bits().cast_signed()).open(path)
+}
+
+/// A home directory may be shared by several machines.
+fn folder() -> io::Result<PathBuf> {
+    Ok(state_home().join("gpuvine-forwards").join(hostname::get()?))
+}

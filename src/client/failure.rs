@@ -1,0 +1,103 @@
+//! Explains a failed job to its owner: its last error line, and what to do next.
+
+pub(crate) mod error_line;
+mod gpu_memory;
+
+use serde::Serialize;
+use tokio::time::timeout;
+
+use super::history::advice;
+use super::inference::differences;
+use super::transcript::{Line, last_lines};
+use crate::api::client::Client;
+use crate::api::{JobStatus, JobView};
+use crate::model::array::Indexes;
+use crate::model::time::Duration;
+
+/// How many lines of each stream are read. torchrun prints a long summary after the error.
+pub(crate) const LINES: u64 = 150;
+
+/// How long an explanation may wait for other nodes.
+const READ_WITHIN: Duration = Duration::from_secs(2);
+
+/// What is known about a failure besides the job's state.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(crate) struct Diagnosis {
+    /// The line of the output that names the error, or else its last line.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_error: Option<String>,
+    /// The element or the node rank that has printed that line.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_error_of: Option<u32>,
+    /// What the user can do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) hint: Option<String>,
+}
+
+impl Diagnosis {
+    /// What the output of a job says. The hint is set only if that output names a cause.
+    pub(crate) async fn of_output(job: &JobView, client: &Client) -> Self {
+        let Some((task, part)) = failed_task(job) else { return Self::default() };
+        let read = timeout(READ_WITHIN, Box::pin(last_lines(&task, LINES, client))).await;
+        let Ok(Ok((task, lines))) = read else { return Self::default() };
+
+        let last_error = error_line::find(&lines);
+        let hint = if last_error.as_deref().is_some_and(gpu_memory::has_run_out) {
+            Some(gpu_memory::hint(job, &task, client).await)
+        } else {
+            let output: Vec<String> = lines.iter().map(Line::plain).collect();
+            differences::hint(job, &output.join("\n"))
+        };
+        let last_error_of = part.filter(|_| last_error.is_some());
+        Self { last_error: last_error.map(error_line::shortened), last_error_of, hint }
+    }
+
+    /// The same, but without a known cause the hint says how to repeat the job.
+    pub(crate) async fn of(job: &JobView, client: &Client) -> Self {
+        let mut diagnosis = Self::of_output(job, client).await;
+        if diagnosis.hint.is_none() {
+            diagnosis.hint = advice::after_failure(job, client).await;
+        }
+        diagnosis
+    }
+
+    /// Like [`Self::of`], but asks the home for the job. Empty if the home does not answer.
+    pub(crate) async fn look_up(id: &str, client: &Client) -> Self {
+        match timeout(READ_WITHIN, Box::pin(client.find(id))).await {
+            Ok(Ok((_, job))) => Self::of(&job, client).await,
+            _ => Self::default(),
+        }
+    }
+
+    /// The error line with its origin, such as `element 7: KeyError: 'lr'`.
+    pub(crate) fn error_line(&self, job: &JobView) -> Option<String> {
+        let line = self.last_error.as_ref()?;
+        Some(match self.last_error_of {
+            Some(rank) if job.gang.is_some() => format!("node {rank}: {line}"),
+            Some(index) => format!("element {index}: {line}"),
+            None => line.clone(),
+        })
+    }
+}
+
+/// Whether the output of a job, or of one of its elements, may name an error.
+pub(crate) fn has_failed_task(job: &JobView) -> bool {
+    failed_task(job).is_some()
+}
+
+/// The id of the task whose output explains the failure, and its index or rank if it has one.
+fn failed_task(job: &JobView) -> Option<(String, Option<u32>)> {
+    let part = match (&job.array, &job.gang) {
+        // The state of a service explains the failures of its replicas.
+        _ if job.details.service.is_some() => return None,
+        (Some(array), _) => {
+            let failed = array.failures.iter().filter(|failure| failure.exit_code.is_some());
+            let indexes = failed.filter_map(|failure| failure.indexes.parse::<Indexes>().ok());
+            indexes.map(|indexes| indexes.min()).min()?
+        }
+        _ if job.state != JobStatus::Failed => return None,
+        (None, Some(gang)) => gang.failed.unwrap_or(0),
+        (None, None) => return Some((job.id.clone(), None)),
+    };
+    Some((format!("{}.{part}", job.id), Some(part)))
+}

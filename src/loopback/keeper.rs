@@ -1,0 +1,100 @@
+//! The process that starts the daemons of a temporary mesh, and removes all of it in the end.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, BufRead as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode, Stdio};
+use std::sync::Arc;
+
+use rustix::process::{Pid, Signal, WaitOptions};
+use serde::{Deserialize, Serialize};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+
+use crate::client::DEMO;
+use crate::clock;
+use crate::model::time::Duration;
+use crate::runtime::{SHORT_PATHS, processes, remove_dead_links, remove_folder};
+
+/// The first argument of the keeper. The second one is the folder of the mesh.
+pub(crate) const KEEPER: &str = "__mesh";
+
+/// How long killed processes may take to end. One that waits for a dead disk never does.
+const ENDED_WITHIN: Duration = Duration::from_secs(10);
+
+/// One line of the keeper's standard input: start this program with these arguments.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Order {
+    pub(super) arguments: Vec<OsString>,
+    pub(super) log: OsString,
+}
+
+pub(crate) fn keeper_main(arguments: &[OsString]) -> ExitCode {
+    let Some(root) = arguments.first().map(PathBuf::from) else { return ExitCode::FAILURE };
+    // Nobody can make the keeper remove another folder by mistake.
+    if std::env::var_os(DEMO).is_none_or(|demo| demo != root) {
+        return ExitCode::FAILURE;
+    }
+
+    let served = serve();
+    end_processes(&root);
+    let removed = remove_folder(&root);
+    remove_dead_links(Path::new(SHORT_PATHS), &root);
+
+    let Err(error) = served.and(removed) else { return ExitCode::SUCCESS };
+    let _ = writeln!(io::stderr(), "gpuvine: the mesh in {}: {error}", root.display());
+    ExitCode::FAILURE
+}
+
+/// Starts processes until standard input ends.
+fn serve() -> io::Result<()> {
+    // The signals of the terminal are for the program that has made the mesh.
+    rustix::process::setsid()?;
+    for signal in [SIGHUP, SIGINT, SIGTERM] {
+        signal_hook::flag::register(signal, Arc::default())?;
+    }
+    // Supervisors outlive their daemon, and then become children of the keeper.
+    #[cfg(target_os = "linux")]
+    rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
+
+    let program = std::env::current_exe()?;
+    for line in io::stdin().lock().lines() {
+        let Order { arguments, log } = serde_json::from_slice(line?.as_bytes())?;
+        let log = File::options().append(true).open(log)?;
+        let mut command = Command::new(&program);
+        command.args(arguments).current_dir("/").stdin(Stdio::null());
+        command.stdout(log.try_clone()?).stderr(log).spawn()?;
+    }
+    Ok(())
+}
+
+fn end_processes(root: &Path) {
+    let give_up_at = clock::now() + ENDED_WITHIN;
+    loop {
+        let mut left = processes::descendants(std::process::id());
+        left.extend(commands_of_user(root));
+        processes::signal(&left, Signal::KILL);
+        while rustix::process::wait(WaitOptions::NOHANG).is_ok_and(|ended| ended.is_some()) {}
+
+        if left.is_empty() || clock::now() > give_up_at {
+            return;
+        }
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+/// The `gpuvine` commands that the user has left running in the mesh, such as `forward --detach`.
+/// Other programs that were started in its shell belong to the user.
+fn commands_of_user(root: &Path) -> Vec<Pid> {
+    let program = |pid: u32| fs::read_link(format!("/proc/{pid}/exe")).ok();
+    let own = std::process::id();
+    let Some(own_program) = program(own) else { return Vec::new() };
+
+    let mut found = processes::all();
+    found.retain(|pid| {
+        *pid != own
+            && program(*pid).as_ref() == Some(&own_program)
+            && processes::variable(*pid, DEMO).is_some_and(|demo| Path::new(&demo) == root)
+    });
+    found.into_iter().filter_map(processes::to_pid).collect()
+}
