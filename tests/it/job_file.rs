@@ -14,7 +14,7 @@ use crate::support::{Fifo, call, code, mesh, text};
 fn example(language: &str) -> String {
     let docs = match language {
         "bash" => include_str!("../../docs/slurm.md"),
-        _ => include_str!("../../docs/jobs/defaults.md").split_once("## Job files").unwrap().1,
+        _ => include_str!("../../docs/jobs/running.md").split_once("## Job files").unwrap().1,
     };
     let (_, example) = docs.split_once(&format!("```{language}\n")).unwrap();
     example.split_once("```").unwrap().0.replace("python", "echo")

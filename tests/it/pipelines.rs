@@ -115,7 +115,8 @@ async fn the_commands_of_the_manual_work() {
         ),
     ];
     let Some(desk) = Desk::with_python(&files).await else { return };
-    let (page, mut printed) = (manual::read("docs/jobs/pipelines.md"), String::new());
+    let (page, mut printed) = (manual::read("docs/jobs/results.md"), String::new());
+    let (_, page) = page.split_once("## Pipelines\n").unwrap();
     let (before, rest) = page.split_once("```toml\n").unwrap();
     for part in [before, rest] {
         for (_, line) in manual::commands(part) {
