@@ -1,4 +1,4 @@
-# An image that joins a mesh as a temporary node. docs/admin/temporary.md shows how to use it.
+# An image that joins a mesh as a temporary node. docs/admin/joining.md shows how to use it.
 # The build context is a directory with the program `gpuvine`.
 
 # Any image of Debian or Ubuntu, for example one that has your programs.

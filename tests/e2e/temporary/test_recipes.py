@@ -11,7 +11,7 @@ import pytest
 from mesh import LAPTOP, SERVER, Mesh, until
 
 HERE = Path(__file__).parent
-PAGE = (HERE.parents[2] / "docs/admin/temporary.md").read_text()
+PAGE = (HERE.parents[2] / "docs/admin/joining.md").read_text()
 SCRIPT, TUNNEL = re.findall(r"```bash\n(.*?)```", PAGE, re.DOTALL)
 
 HOME = Path("/srv/ada")
