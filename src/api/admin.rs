@@ -1,4 +1,4 @@
-//! The types of the requests of admins. See `docs/admin/admins.md`.
+//! The types of the requests of admins. See `docs/admin/users.md`.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
