@@ -1,4 +1,4 @@
-//! The requests with which an owner lends a workstation. See `docs/admin/lending.md`.
+//! The requests with which an owner lends a workstation. See `docs/admin/node.md`.
 
 use std::str::FromStr;
 
