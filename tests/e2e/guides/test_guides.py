@@ -12,6 +12,8 @@ from playwright.sync_api import Page, expect
 from web_mesh import open_browser
 
 GUIDES = ROOT / "docs/guides"
+# The notebooks have a test of their own below, and the guide on nodes needs several servers.
+TERMINAL_GUIDES = sorted({page.stem for page in GUIDES.glob("*.md")} - {"nodes", "notebooks"})
 # Seconds that a step in JupyterLab may take.
 PATIENCE = 180
 # By default, JupyterLab looks for extensions, news and updates on the internet.
@@ -21,7 +23,7 @@ OFFLINE = (
 )
 
 
-@pytest.mark.parametrize("name", sorted({it.stem for it in GUIDES.glob("*.md")} - {"notebooks"}))
+@pytest.mark.parametrize("name", TERMINAL_GUIDES)
 def test_a_guide_prints_what_it_shows(laptop: Laptop, name: str) -> None:
     guide = list(steps(GUIDES / f"{name}.md"))
     assert guide
