@@ -1,5 +1,5 @@
 //! Fuzz targets for the decoders that read from a peer, a ticket or the disk
-//! (docs/internals/fuzzing.md).
+//! (docs/internals/testing.md).
 //!
 //! Only tests and `fuzz/run` compile this module. A target must not panic or hang on any input. It
 //! must also never act on what an input names: no signal to a process, no write outside its folder.

@@ -3,7 +3,7 @@
 //!
 //! A run starts with nodes that already know each other (ten thousand joins would take long and
 //! show nothing), waits for a controller, and takes one measurement after the other. All results
-//! except the speed depend on the seed only. `docs/internals/scale.md` explains them.
+//! except the speed depend on the seed only. `docs/internals/measurements.md` explains them.
 
 pub(crate) mod command;
 mod gossip;

@@ -79,7 +79,7 @@ impl Scale {
     }
 }
 
-/// One column for each mesh, one row for each value, in Markdown for `docs/internals/scale.md`.
+/// A Markdown table with one column for each mesh, and one row for each value.
 pub(super) fn table(all: &BTreeMap<u64, Vec<Figure>>) -> String {
     let mut table = Table::new();
     table.load_style(presets::ASCII_MARKDOWN);

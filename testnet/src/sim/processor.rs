@@ -1,6 +1,6 @@
 //! The processor of a simulated machine: what work costs, and the events that wait for it.
 //!
-//! The costs are estimates: see `docs/internals/scale.md`.
+//! The costs are estimates: see `docs/internals/measurements.md`.
 
 use std::collections::VecDeque;
 
