@@ -159,6 +159,7 @@ fn label(text: &str) -> Result<(String, String), String> {
 
 /// The configuration of a daemon, and the keys of `config.toml` in the state folder. All keys are
 /// optional.
+// `docs/reference/settings.md` is generated from the comments of the fields.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
@@ -169,74 +170,89 @@ pub struct Config {
     #[serde(skip)]
     #[doc(hidden)]
     pub is_trial: bool,
-    /// The node's name. `None` means the machine's host name.
+    /// The name of the node. It has only visible characters, and no spaces. Default: the host name.
     pub name: Option<String>,
-    /// Labels that describe the node.
+    /// Labels by which jobs can select this node with `--where`.
     pub labels: BTreeMap<String, String>,
-    /// Multiaddresses to listen on.
+    /// The multiaddresses on which the daemon listens, e.g. `["/ip4/0.0.0.0/tcp/47600"]`. Default:
+    /// port 47600 of all addresses, with TCP and QUIC; on a temporary node, any free port.
     pub listen: Vec<String>,
-    /// Multiaddresses to dial while no peer is connected.
+    /// The nodes that the daemon connects to while no peer is connected.
     pub peers: Vec<String>,
-    /// Whether to look for peers on the local network. On by default.
+    /// Whether to search for nodes on the local network.
     pub mdns: bool,
-    /// `auto` for those of NVIDIA, `amd`, `all` for both, `none`, or `sim:` and the GPUs to
-    /// simulate.
+    /// The GPUs to offer: `"auto"` (NVIDIA), `"amd"`, `"all"`, `"none"`, or simulated GPUs such as
+    /// `"sim:4xA100-80G"`.
     pub gpus: String,
-    /// NVIDIA's library NVML, if it is not where the system looks for libraries. There is no option
-    /// or variable for it: the daemon runs its code, so only the owner of the state folder sets it.
+    /// The path of NVIDIA's `libnvidia-ml.so.1`. The daemon runs the library's code, so no option
+    /// or variable can set this path. Default: found by the system.
     pub nvml_library: Option<PathBuf>,
-    /// Whether GPUs of NVIDIA are offered only while a new process can use CUDA on them.
+    /// Whether NVIDIA GPUs are offered only while a new process can use CUDA on them.
     pub check_cuda: bool,
     /// Whether a task can open only its own GPUs. Some drivers then cannot encode or decode video.
     pub hide_gpus: bool,
-    /// Variables of all tasks outside of containers. Those of a job come before them.
+    /// Variables of all tasks outside of containers, e.g. `{ PATH = "/opt/conda/bin:/usr/bin" }`. A
+    /// job's `-e` overrides them. Default: none; on a temporary node, the daemon's `PATH` and
+    /// `LD_LIBRARY_PATH`.
     pub task_env: BTreeMap<String, String>,
     /// Whether admins on other machines may replace the program with `gpuvine upgrade`.
     pub allow_upgrade: bool,
-    /// Priority in the election of the controller. Higher values are preferred.
+    /// The priority in the election of the controller. Higher values are preferred.
     pub priority: i32,
-    /// Whether the machine stays on. With `None`, its battery, its GPUs and its start decide.
+    /// Whether the machine stays on, so that it can manage jobs while laptops are off. This is
+    /// always `false` on a temporary node. Default: detected from the battery, the GPUs and how the
+    /// daemon was started.
     pub always_on: Option<bool>,
-    /// The users whose jobs may run here. `None` means all members.
+    /// The only users whose jobs run here. Default: all members; on a personal machine without a
+    /// GPU, only its owner.
     pub allow_users: Option<Vec<String>>,
-    /// Most tasks that run on this node at the same time.
+    /// The maximum number of tasks at the same time. Tasks with GPUs start even above this number,
+    /// so `0` refuses only jobs without GPUs. To refuse all jobs, also set `gpus = "none"`.
+    /// Default: `256`; on a Mac `0`.
     pub tasks_max: u32,
-    /// Bytes kept of each output of a task. Of longer output, the beginning and the end are kept.
+    /// How much of a task's standard output is stored. Standard error has the same limit. Of longer
+    /// output, the beginning and the end are kept. Default: `1073741824` (1 GiB).
     pub output_max_bytes: u64,
-    /// Time between SIGTERM and SIGKILL.
+    /// The time between SIGTERM and SIGKILL.
     #[serde(deserialize_with = "duration")]
     pub kill_grace: Duration,
-    /// How long the output and the files of ended tasks are kept.
+    /// How long the node keeps downloaded results and output, files outside `--out`, and unused
+    /// home directories, packages and data.
     #[serde(deserialize_with = "duration")]
     pub keep_for: Duration,
-    /// How many ended jobs are listed that were submitted on this node. They are in memory.
+    /// How many ended jobs this machine lists, from 100 to 10000. Each listed job uses memory.
     pub keep_jobs: usize,
-    /// Most bytes of one user's files that are kept; a quarter of the disk if `None`.
+    /// The maximum disk space for each user. Undelivered results do not count. Default: a quarter
+    /// of the disk.
     pub keep_user_bytes: Option<u64>,
-    /// The oldest files are removed while fewer bytes are free.
+    /// The node deletes the oldest files while less space than this is free. It never deletes
+    /// undelivered results for this reason.
     pub keep_free_bytes: u64,
-    /// Most bytes of the files of jobs that are kept for later jobs; a tenth of the disk if `None`.
+    /// The maximum disk space for the files that are kept for later jobs. Default: a tenth of the
+    /// disk.
     pub files_max_bytes: Option<u64>,
-    /// The user that runs tasks if the daemon runs as root. With `None`, each user of the mesh has
-    /// an id of their own.
+    /// The account that runs all tasks if the daemon runs as root, e.g. `"nobody"`. Default: a
+    /// separate user id for each user.
     pub task_user: Option<String>,
-    /// Whether a task runs as the account with its owner's name, if there is one.
+    /// Whether a task runs as the local account with its owner's name, if that account exists.
     pub owner_accounts: bool,
-    /// Programs that draw on a GPU, such as a desktop, do not make it busy while they use less of
-    /// its memory than this.
+    /// Graphics programs, such as a desktop, do not make a GPU busy while they use less of its
+    /// memory than this. Default: `1073741824` (1 GiB).
     pub gpu_ignored_bytes: u64,
     /// Programs that never make a GPU busy, however much memory they use.
     pub gpu_ignored_programs: Vec<String>,
-    /// Whether tasks are ended that use more than their share of a GPU. Otherwise they are only
-    /// reported.
+    /// Whether to end jobs that use more memory of a shared GPU than they have asked for. Otherwise
+    /// such jobs are only reported.
     pub end_over_share: bool,
-    /// Tasks are ended whose GPUs do nothing for this time. Off by default.
+    /// The node ends jobs whose GPUs are idle for this time, e.g. `"2h"`. Default: never.
     #[serde(deserialize_with = "some_duration")]
     pub end_idle_after: Option<Duration>,
-    /// Most GPUs that each user of the mesh may have at once; `*` stands for all others. Only the
-    /// founder can set it.
+    /// The maximum number of GPUs that each user may have at once, e.g. `{ ada = 8, "*" = 4 }`,
+    /// where `*` stands for all other users. This works only on the machine that created the mesh.
+    /// Default: no limit.
     pub gpus_per_user: BTreeMap<String, u32>,
-    /// Where to serve `/metrics`. Off by default.
+    /// The address at which the daemon serves `/metrics`, e.g. `"0.0.0.0:9400"`. Port 0 chooses a
+    /// free port.
     pub metrics: Metrics,
 }
 
