@@ -244,6 +244,14 @@ enum Command {
     Why(why::Args),
 }
 
+/// The command line as the reference describes it.
+#[cfg(test)]
+pub(crate) fn documented() -> clap::Command {
+    let mut command = Cli::command().mut_subcommands(help::with_option_groups);
+    command.build();
+    command
+}
+
 /// Options with one letter that mean something else in other programs.
 const MEANINGS: [(&str, &str); 2] = [
     // `docker` and `ssh`

@@ -42,6 +42,8 @@ pub mod model;
 pub mod net;
 #[cfg(feature = "daemon")]
 mod proxy;
+#[cfg(all(test, feature = "daemon"))]
+mod reference;
 #[cfg(feature = "daemon")]
 pub mod runtime;
 #[cfg(feature = "daemon")]
@@ -60,7 +62,7 @@ pub mod wire;
 
 /// Compiles the example of the manual.
 #[cfg(doctest)]
-#[doc = include_str!("../docs/reference/rust.md")]
+#[doc = include_str!("../docs/reference/api.md")]
 struct Manual;
 
 /// Runs a process that the daemon starts from its own program, if the first argument names one.

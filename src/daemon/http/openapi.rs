@@ -43,6 +43,11 @@ impl Route {
         route.response("default", json("The request has failed.", error))
     }
 
+    /// Adds what the summary and the schemas do not say.
+    fn about(self, description: &str) -> Self {
+        Self { operation: self.operation.description(Some(description)), ..self }
+    }
+
     fn refer<T: ToSchema>(&mut self) -> RefOr<Schema> {
         self.schemas.push((T::name().into(), T::schema()));
         T::schemas(&mut self.schemas);
@@ -146,6 +151,25 @@ pub(super) async fn document() -> Json<OpenApi> {
 
 #[cfg(test)]
 mod tests {
+    use crate::reference;
+
+    #[test]
+    fn the_reference_of_the_routes_is_current() -> anyhow::Result<()> {
+        let mut listed = Vec::new();
+        for (section, routes) in super::routes::sections() {
+            for route in routes {
+                let method = serde_json::to_value(route.method)?;
+                listed.push(reference::routes::Route {
+                    section,
+                    method: method.as_str().unwrap().to_uppercase(),
+                    path: route.path,
+                    operation: serde_json::to_value(route.operation.build())?,
+                });
+            }
+        }
+        reference::routes::check(&listed)
+    }
+
     #[tokio::test]
     async fn a_released_schema_keeps_its_name_when_it_gets_a_field() {
         let document = serde_json::to_value(super::document().await.0).unwrap();
