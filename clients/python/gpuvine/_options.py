@@ -12,7 +12,7 @@ Path = Union[str, "os.PathLike[str]"]
 
 
 class Options(TypedDict, total=False):
-    """The long options of `gpuvine run`, with `_` for `-`: see docs/reference/options.md."""
+    """The long options of `gpuvine run`, with `_` for `-`: see docs/reference/commands.md."""
 
     after: str | Sequence[str]
     auto: bool

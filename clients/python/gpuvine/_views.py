@@ -18,7 +18,7 @@ STDOUT, STDERR, MISSING, ENDED, UNAVAILABLE = 16, 17, 18, 20, 21
 
 @dataclass(frozen=True)
 class Job:
-    """A job at one moment. `raw` has all its values: see docs/reference/api-values.md."""
+    """A job at one moment. `raw` has all its values: see docs/reference/api.md."""
 
     id: str
     name: str
@@ -32,7 +32,7 @@ class Job:
 
 @dataclass(frozen=True)
 class Gpu:
-    """A GPU at one moment. `raw` has all its values: see docs/reference/api-values.md."""
+    """A GPU at one moment. `raw` has all its values: see docs/reference/api.md."""
 
     node_name: str
     index: int

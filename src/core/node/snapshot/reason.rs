@@ -208,7 +208,7 @@ mod tests {
     use super::*;
     use crate::model::report::testing::node;
 
-    /// Programs read these: see `docs/reference/api-values.md`.
+    /// Programs read these: see `docs/reference/api.md`.
     #[test]
     fn reasons_have_a_kind_and_data() {
         let alpha = NodeRef { id: node(1), name: "alpha".into() };
