@@ -251,6 +251,14 @@ enum Command {
     Why(why::Args),
 }
 
+/// The command line as the reference describes it.
+#[cfg(test)]
+pub(crate) fn documented() -> clap::Command {
+    let mut command = Cli::command().mut_subcommands(help::with_option_groups);
+    command.build();
+    command
+}
+
 /// Parses a valid `gpuvine run` without the other subcommands. `clap` would copy the global options
 /// to each of them, which takes longer than the parsing.
 fn parse_run(arguments: &[OsString]) -> Option<ArgMatches> {
