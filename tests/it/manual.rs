@@ -10,13 +10,15 @@ use crate::support::host::Host;
 
 /// The commands without a machine in their prompt. They need a compiler or a package index, so
 /// other tests run them.
-const ELSEWHERE: [&str; 8] = [
+const ELSEWHERE: [&str; 9] = [
     // tests/packages/run
     "packaging/build --native",
     "uv tool install dist/gpuvine-*_x86_64.whl",
     "sudo apt install ./dist/gpuvine_*_amd64.deb",
     // testnet/tests/commands.rs
     "cargo run -p testnet -- demo",
+    // tests/it/demo.rs
+    "gpuvine demo",
     // .ci/run
     "cargo test --workspace",
     // tests/e2e/real/test_trainer.py
