@@ -17,6 +17,7 @@ pub(crate) mod edits;
 pub(crate) mod elements;
 mod error;
 pub(crate) mod failure;
+mod folders;
 pub(crate) mod history;
 pub(crate) mod in_place;
 mod indexes;
@@ -38,9 +39,9 @@ pub(crate) mod user;
 pub(crate) mod when;
 
 use std::fs::{File, TryLockError};
-use std::path::PathBuf;
 
 pub(crate) use self::error::{Error, ErrorKind, explain_numbers};
+pub(crate) use self::folders::{state_home, user_folder};
 pub(crate) use self::indexes::index_of;
 use crate::model::time::Duration;
 
@@ -49,21 +50,6 @@ pub(crate) const DEMO: &str = "GPUVINE_DEMO";
 
 /// Time between two tries to take a lock. A thread that waited for it would block Ctrl-C.
 const LOCK_AGAIN: Duration = Duration::from_millis(20);
-
-/// The user's directory for the state of programs.
-pub(crate) fn state_home() -> PathBuf {
-    user_folder("XDG_STATE_HOME", ".local/state").unwrap_or_else(|| "/.local/state".into())
-}
-
-/// One of the user's base directories: the value of its variable, or else its usual place in the
-/// home directory. In the shell of `gpuvine demo`, the demo's directory replaces both.
-pub(crate) fn user_folder(variable: &str, in_home: &str) -> Option<PathBuf> {
-    let path = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    if let Some(demo) = path(DEMO) {
-        return Some(demo.join(in_home));
-    }
-    path(variable).or_else(|| Some(std::env::home_dir()?.join(in_home)))
-}
 
 /// Waits for the exclusive lock of a file. On a file system without locks, it returns at once.
 async fn locked(file: File) -> File {

@@ -77,7 +77,7 @@ impl Mesh {
     /// If the command fails.
     pub async fn run(&self, node: &str, arguments: &[&str]) -> Result<String> {
         let mut command = self.command(node, &self.program);
-        command.args(&self.prefix).args(arguments).stdin(Stdio::null());
+        command.args(&self.prefix).args(arguments).current_dir(&self.root).stdin(Stdio::null());
         let output = tokio::process::Command::from(command).kill_on_drop(true).output().await?;
 
         let why = String::from_utf8_lossy(&output.stderr);
@@ -143,7 +143,12 @@ impl Mesh {
         self.folder(node).with_extension("log")
     }
 
-    async fn until<T>(&self, node: &str, ask: impl AsyncFn(&Client) -> Option<T>) -> Result<T> {
+    /// Asks the daemon of a node until `ask` returns something.
+    pub(crate) async fn until<T>(
+        &self,
+        node: &str,
+        ask: impl AsyncFn(&Client) -> Option<T>,
+    ) -> Result<T> {
         let client = Client::new(self.folder(node).join("gpuvine.sock"));
         let give_up_at = clock::now() + READY_WITHIN;
         while clock::now() < give_up_at {

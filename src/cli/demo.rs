@@ -13,7 +13,8 @@ use tokio::time::{sleep, timeout};
 
 use super::exit::{Exit, Failure};
 use super::output::Printer;
-use crate::api::Code;
+use crate::api::client::Client;
+use crate::api::{Code, GpuStatus};
 use crate::client::progress::{Notice, TRY_AGAIN};
 use crate::loopback::Mesh;
 use crate::model::time::Duration;
@@ -52,6 +53,9 @@ exit 1"#,
         r#"echo "simulated training with seed $SLURM_ARRAY_TASK_ID"; sleep 30; echo done"#,
     ),
 ];
+
+/// How many GPUs these jobs use once `too-big` has failed.
+const BUSY_GPUS: usize = 3;
 
 /// The README's training.
 const EXAMPLE: [(&str, &str); 3] = [
@@ -166,6 +170,13 @@ async fn set_up(mesh: &mut Mesh) -> Result<String, Failure> {
         arguments.extend(["--", "sh", "-c", script]);
         mesh.run(node, &arguments).await?;
     }
+
+    // The laptop hears of the other nodes' tasks with a delay.
+    let sees_jobs = async |client: &Client| {
+        let gpus = client.gpus().await.ok()?;
+        (gpus.iter().filter(|gpu| gpu.state != GpuStatus::Free).count() >= BUSY_GPUS).then_some(())
+    };
+    mesh.until(LAPTOP, sees_jobs).await?;
 
     let link = timeout(PATIENCE, link_in(&log)).await;
     Ok(link.map_err(|_| Code::CannotListen.error("the page of the demo has not started"))?)

@@ -141,20 +141,21 @@ fn spelling(option: &Arg) -> String {
 }
 
 /// The longest start of a help text that ends with a clause and fits into so many columns. If no
-/// clause fits, the text is cut after a word.
+/// clause fits, the first one is wrapped, and its further lines are indented to end at `COLUMNS`.
 fn first_clause(help: Option<&StyledStr>, columns: usize) -> String {
     let help = help.map(ToString::to_string).unwrap_or_default();
-    if help.len() <= columns {
-        return help;
-    }
+    let separators = [". ", "; ", " [", ": ", ", e.g.", ", such as"].iter();
+    let ends = separators.flat_map(|separator| help.match_indices(separator)).map(|(at, _)| at);
+    let ends = ends.filter(|at| !help[..*at].ends_with("e.g")).chain([help.len()]);
+    let end = ends.clone().filter(|end| *end <= columns).max().or(ends.min()).unwrap_or(0);
 
-    let start = &help[..help.floor_char_boundary(columns + 1)];
-    for separators in [&[". ", "; ", " ["][..], &[": "], &[", e.g.", ", such as"], &[", "]] {
-        let ends = separators.iter().filter_map(|separator| start.rfind(separator));
-        if let Some(end) = ends.max() {
-            return help[..end].to_owned();
+    let mut lines = vec![String::new()];
+    for word in help[..end].split(' ') {
+        match lines.last_mut().filter(|line| line.len() + word.len() < columns) {
+            Some(line) if line.is_empty() => line.push_str(word),
+            Some(line) => *line = format!("{line} {word}"),
+            None => lines.push(word.to_owned()),
         }
     }
-    let end = start[..start.floor_char_boundary(columns)].rfind(' ').unwrap_or(0);
-    format!("{}…", &help[..end])
+    lines.join(&format!("\n{}", " ".repeat(COLUMNS - columns)))
 }

@@ -134,7 +134,10 @@ pub(super) fn require(what: &str) -> Result<(), Failure> {
         return Ok(());
     }
     let told = format!("{what} needs a terminal, but standard input or output is not one");
-    Err(Failure::usage(told).hint("without one, use `gpuvine run` or `gpuvine exec`"))
+    Err(Failure::usage(told).hint(match what {
+        "--tty" => "without a terminal, leave out that option",
+        _ => "without one, use `gpuvine run` or `gpuvine exec`",
+    }))
 }
 
 /// What a user sends to a command: input, and the size of the terminal when it changes.

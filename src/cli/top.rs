@@ -75,7 +75,9 @@ pub(crate) async fn run(
         rows::retain(&mut mesh, &filter);
         return printer.value(&mesh, |_| String::new());
     }
-    let mut state = State::new(mesh, filter);
+    // As in `kubectl top nodes`. The view has all of these.
+    let is_kind = ["gpus", "jobs", "nodes", "pods"].contains(&filter.as_str());
+    let mut state = State::new(mesh, if is_kind { String::new() } else { filter });
     let is_dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
     if is_dumb || !io::stdin().is_terminal() || !io::stdout().is_terminal() {
         return print_once(state, client, printer).await;

@@ -97,7 +97,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     })
 }
 
-/// Waits for all jobs, or with `--any` for the first one. Returns each with the name that was typed.
+/// Waits for all jobs, or with `--any` for the first one. Returns each with its typed name.
 async fn ends<'a>(
     args: &'a Args,
     client: &Client,

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use super::folders::{or_temporary, state_home};
 use super::progress::Progress;
 use crate::api::{JobView, SubmitAfter};
 use crate::best_effort;
@@ -211,7 +212,7 @@ fn is_lasting_file(path: &Path) -> bool {
 }
 
 fn folder() -> PathBuf {
-    super::state_home().join("gpuvine-history")
+    or_temporary(state_home().join("gpuvine-history"))
 }
 
 fn create_folder() -> io::Result<()> {

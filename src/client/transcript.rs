@@ -262,7 +262,7 @@ fn read_sequence(letters: &mut std::str::Chars<'_>) -> Option<String> {
             let is_plain = parameters.chars().all(|letter| matches!(letter, '0'..='9' | ';'));
             (last == 'm' && is_plain).then(|| format!("{ESCAPE}[{parameters}m"))
         }
-        // A title, a link or a request for the clipboard ends with BEL, or with ESC and a backslash.
+        // A title, a link or a clipboard request ends with BEL, or with ESC and a backslash.
         ']' | 'P' | '_' | '^' => {
             if letters.find(|letter| matches!(*letter, '\x07' | ESCAPE)) == Some(ESCAPE) {
                 letters.next();

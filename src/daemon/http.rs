@@ -146,6 +146,11 @@ impl Api {
         };
         principal.check(action).map_err(|denied| match denied {
             Denied::Contained => Code::FromATask.error(messages::denied(denied)),
+            Denied::NotAdmin if matches!(user, User::Local(user) if has_admin_id(user.uid)) => {
+                Code::NotAllowed
+                    .error("a sandbox cannot drain nodes, leave the mesh or administer it")
+                    .hint("its user can run this command outside of the sandbox")
+            }
             Denied::NoAdminRole => Code::NotAllowed
                 .error(messages::denied(denied))
                 .hint("run this on an admin's machine: `gpuvine nodes --json` says which are"),
@@ -274,15 +279,20 @@ impl Peer {
 impl Connected<IncomingStream<'_, LocalClients>> for Peer {
     fn connect_info(stream: IncomingStream<'_, LocalClients>) -> Self {
         let client = stream.remote_addr().clone();
-        let own = rustix::process::geteuid().as_raw();
         let user = LocalUser {
             uid: client.uid,
             account: None,
-            is_admin: !client.is_sandboxed && client.uid.is_some_and(|uid| uid == 0 || uid == own),
+            is_admin: !client.is_sandboxed && has_admin_id(client.uid),
             is_contained: client.is_contained,
         };
         Self { user: User::Local(user), node: None, hangup: Hangup::of(stream.io()), client }
     }
+}
+
+/// Whether a client is root or the daemon's own user. Such a client is an admin outside of a
+/// sandbox.
+fn has_admin_id(uid: Option<u32>) -> bool {
+    uid.is_some_and(|uid| uid == 0 || uid == rustix::process::geteuid().as_raw())
 }
 
 /// Refuses clients that may not use the API at all. Tasks run as users of this machine, but must

@@ -15,7 +15,7 @@ async fn typed(node: &Node, folder: &Path, line: &str) -> (i32, String) {
     (code(&output), text(&output.stdout) + &text(&output.stderr))
 }
 
-async fn without_daemon(line: &str) -> (i32, String) {
+pub(crate) async fn without_daemon(line: &str) -> (i32, String) {
     let root = tempfile::tempdir().unwrap();
     fs::write(root.path().join("gpuvine.toml"), "time = '1h'").unwrap();
     typed(&Node::new(&program(), root.path(), "off", &[]), root.path(), line).await
@@ -75,7 +75,7 @@ async fn a_submission_without_a_daemon_says_that() {
 
 #[deadline::test]
 async fn the_options_of_a_job_are_grouped_with_the_common_ones_first() {
-    for line in ["run --help", "submit -h", "help shell", "serve --help", "rerun --help"] {
+    for line in ["run --help", "submit --help", "help shell", "serve --help", "rerun --help"] {
         let (exit, help) = without_daemon(line).await;
         assert!(exit == 0 && !help.contains("docs/") && help.contains("Example"), "{help}");
         let groups: Vec<&str> = help.lines().filter(|it| it.ends_with("ptions:")).collect();

@@ -93,7 +93,11 @@ async fn a_script_without_options_is_sent_too() {
     let output = call(alpha.gpuvine(&["run", "-G0", "text.sh"]).current_dir(folder), b"").await;
     let output = output.unwrap();
     assert_eq!(code(&output), 2);
-    assert!(text(&output.stderr).contains("scripts begin with `#!`"), "{}", text(&output.stderr));
+    assert!(
+        text(&output.stderr).contains("begin the script with `#!`"),
+        "{}",
+        text(&output.stderr)
+    );
     mesh.stop().await.unwrap();
 }
 

@@ -1,70 +1,6 @@
 //! `gpuvine rerun`, the hints that name it, and `gpuvine cancel --all`.
 
-use std::path::PathBuf;
-
-use crate::live::mesh::Mesh;
-use crate::support::{call, code, mesh_of_users, program, text};
-
-/// Functions for the scripts of the tests.
-const FUNCTIONS: &str = r#"
-submit() { gpuvine submit -q "$@"; }
-fails() { if "$@"; then echo "has succeeded: $*"; exit 99; fi; }
-"#;
-
-/// A server, and a user with a project on the second node.
-struct Desk {
-    mesh: Mesh,
-    folder: PathBuf,
-}
-
-impl Desk {
-    async fn new(files: &[(&str, &str)]) -> Self {
-        let nodes = [("alpha", "admin", "sim:4xA100-80G"), ("laptop", "ada", "none")];
-        let mesh = mesh_of_users(&nodes).await;
-        let files = [&[("step.sh", "exit 3\n")], files].concat();
-        let folder = crate::files::project(&mesh, "project", &files);
-        std::fs::create_dir(mesh.root().join("links")).unwrap();
-        for name in ["gpuvine", "sbatch"] {
-            let link = mesh.root().join("links").join(name);
-            std::os::unix::fs::symlink(program().path, link).unwrap();
-        }
-        Self { mesh, folder }
-    }
-
-    /// All that a script prints, which has to succeed.
-    async fn run(&self, script: &str) -> String {
-        let laptop = &self.mesh.nodes[1];
-        let gpuvine = laptop.gpuvine(&[]);
-        let variables = gpuvine.as_std().get_envs();
-        let mut shell = tokio::process::Command::new("/bin/sh");
-        shell.env_clear().envs(variables.filter_map(|(name, value)| Some((name, value?))));
-        shell.env("PATH", format!("{}/links:/usr/bin:/bin", self.mesh.root().display()));
-        shell.env("GPUVINE_DIR", &laptop.dir).current_dir(&self.folder).kill_on_drop(true);
-        shell.arg("-ec").arg(format!("exec 2>&1 </dev/null{FUNCTIONS}{script}"));
-        let output = call(&mut shell, b"").await.unwrap();
-        let printed = text(&output.stdout);
-        assert_eq!(code(&output), 0, "{script}\n{printed}");
-        printed
-    }
-
-    /// Runs a script that has to print each of these texts.
-    async fn prints(&self, script: &str, parts: &[&str]) {
-        let printed = self.run(script).await;
-        for part in parts {
-            assert!(printed.contains(part), "{script}\nno `{part}` in: {printed}");
-        }
-    }
-
-    /// The states of the jobs with a name, in alphabetical order.
-    async fn states(&self, name: &str) -> String {
-        let listed = self.mesh.nodes[1].output(&["jobs", "--json"]).await.unwrap();
-        let jobs: Vec<gpuvine::api::JobView> = serde_json::from_str(&listed).unwrap();
-        let named = jobs.iter().filter(|job| job.name == name);
-        let mut states: Vec<_> = named.map(|job| job.state.to_string()).collect();
-        states.sort();
-        states.join(" ")
-    }
-}
+use crate::support::desk::Desk;
 
 #[deadline::test]
 async fn one_command_runs_a_mended_job_and_the_job_that_waited_for_it() {
@@ -271,4 +207,31 @@ async fn a_job_that_could_not_follow_is_named_and_follows_the_next_time() {
     desk.prints(script, &["(b) does not follow: your account", "only the jobs after it run"]).await;
     assert_eq!(desk.states("a").await, "failed succeeded");
     desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn an_option_is_dropped_wherever_it_came_from() {
+    let desk = Desk::new(&[("gpuvine.toml", "time = \"1h\"\n")]).await;
+    desk.run("gpuvine run -q -J a --fresh --out runs --mem 1G true").await;
+    desk.run("gpuvine rerun -q a --without fresh,time").await;
+    // The change stays for later reruns.
+    let shown = desk.run("gpuvine rerun -q a; gpuvine show a").await;
+    assert!(shown.contains("--mem=") && !shown.contains("--fresh"), "{shown}");
+    assert!(!shown.contains("--time"), "{shown}");
+    desk.prints("fails gpuvine rerun a --no-fresh", &["--without fresh"]).await;
+    desk.prints("fails gpuvine rerun a --without colour", &["colour"]).await;
+}
+
+#[deadline::test]
+async fn a_job_of_another_machine_is_repeated_only_after_a_yes() {
+    let desk = Desk::new(&[("step.sh", "mkdir -p runs; echo $V >runs/v; exit 3\n")]).await;
+    desk.run("fails gpuvine run -J a -e V=1 --out runs -- sh step.sh").await;
+    let other = "export XDG_STATE_HOME=$PWD/../other V=2; rm -rf runs;";
+    let asked = ["no record of it", "sh step.sh", "add --yes"];
+    desk.prints(&format!("{other} fails gpuvine rerun a"), &asked).await;
+    assert_eq!(desk.states("a").await, "failed");
+
+    let again = format!("{other} fails gpuvine rerun --yes a; echo got $(cat runs/v)");
+    desk.prints(&again, &["got 2"]).await;
+    assert_eq!(desk.states("a").await, "failed failed");
 }

@@ -13,6 +13,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::unix::pipe::{OpenOptions, Receiver};
 
 pub(crate) mod dead_disk;
+pub(crate) mod desk;
 pub(crate) mod host;
 pub(crate) mod lan;
 pub(crate) mod load;

@@ -250,7 +250,7 @@ async fn a_job_is_opened_read_entered_and_cancelled() {
 }
 
 #[deadline::test]
-async fn progress_bars_and_warnings_on_stderr_do_not_mix_with_stdout() {
+async fn both_streams_are_in_one_pane_and_bars_erase_no_line_of_stdout() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
     submit(alpha, "bars", &[], NESTED_BARS).await;
@@ -261,19 +261,17 @@ async fn progress_bars_and_warnings_on_stderr_do_not_mix_with_stdout() {
     tmux.types("/bars\r");
     tmux.sees(&["l log"]).await;
     tmux.types("l");
-    let screen = tmux.sees(&["end of the output", "e enlarge stderr"]).await;
-    let lines = screen.lines().map(|line| line.trim_matches([' ', '─']));
-    let lines: Vec<_> = lines.skip_while(|line| !line.starts_with("LOG")).skip(1).collect();
-    assert_eq!(lines[..4], ["epoch 1 loss", "epoch 2 loss", "DONE", ""], "{screen}");
-    let bars = ["warning 30.", "epochs 2/2", "steps 2/9"];
-    assert!(lines.contains(&"stderr") && lines.windows(3).any(|it| it == bars), "{screen}");
-    assert!(!screen.contains("warning 5.") && !screen.contains("1/"), "{screen}");
-    tmux.types("e");
-    tmux.sees(&["DONE", "warning 5.", "steps 2/9", "e enlarge stdout"]).await;
+    let screen = tmux.sees(&["end of the output", "DONE"]).await;
+    let has_line = |wanted: &str| screen.lines().filter(|line| line.trim() == wanted).count() == 1;
+    let lines = ["warning 30.", "epoch 1 loss", "epoch 2 loss", "epochs 2/2", "steps 2/9"];
+    assert!(lines.into_iter().all(has_line) && !screen.contains("1/"), "{screen}");
+    assert!(screen.find("warning 1.") < screen.find("warning 30."), "{screen}");
     for (columns, lines) in [(1, 1), (7, 4), (30, 5), (120, 40)] {
         tmux.resize(columns, lines);
-        tmux.types("e");
+        tmux.types("j");
     }
+    tmux.types("/g 17\r");
+    tmux.until("one line", |it| it.contains("warning 17.") && !it.contains("warning 16.")).await;
     tmux.types("q");
     tmux.presses("Escape");
     tmux.sees(&["/80G", "v fold"]).await;
@@ -329,6 +327,42 @@ async fn each_rank_and_each_element_has_its_own_log() {
 }
 
 #[deadline::test]
+async fn a_failed_element_is_found_read_and_repeated() {
+    let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
+    let alpha = &mesh.nodes[0];
+    let script = "[ $SLURM_ARRAY_TASK_ID = 0 ] || { echo KeyError: $((6 * 7)) >&2; exit 1; }";
+    submit(alpha, "sweep", &["--array", "0-1"], script).await;
+    is_in_state(alpha, "sweep", JobStatus::Failed).await;
+    let Some(tmux) = Tmux::open(&mesh, "").await else { return };
+    tmux.sees_line(&["sweep", "KeyError: 42"]).await;
+    tmux.types("/sweep\r");
+    tmux.sees(&["▌sweep"]).await;
+    tmux.presses("Enter");
+    tmux.types("e");
+    tmux.sees_line(&["1", "failed", "alpha", "KeyError: 42"]).await;
+    tmux.types("Gr");
+    tmux.sees_line(&[".1", "[y/N]"]).await;
+    tmux.types("y");
+    let is_repeated = |view: &View| (view.jobs.len() == 2).then_some(());
+    alpha.until("the element is repeated", is_repeated).await.unwrap();
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_held_job_is_released_and_its_processes_are_listed() {
+    let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
+    submit(&mesh.nodes[0], "held", &["--hold"], "exec tail -f /dev/null").await;
+    let Some(tmux) = Tmux::open(&mesh, "").await else { return };
+    tmux.types("/held\r");
+    tmux.sees(&["QUEUE 1", "l log"]).await;
+    tmux.presses("Enter");
+    tmux.types("Hp");
+    is_in_state(&mesh.nodes[0], "held", JobStatus::Running).await;
+    tmux.sees_line(&["tail ", "%", "iB"]).await;
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 async fn the_time_in_a_reason_is_local() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     submit(&mesh.nodes[0], "later", &["--begin", "2099-01-01T23:00:00Z"], "true").await;
@@ -367,7 +401,7 @@ async fn the_job_of_another_user_is_shown_but_not_read_entered_or_cancelled() {
 async fn a_killed_node_and_a_daemon_that_hangs_or_restarts_do_not_block_the_view() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "sim:1xT4-16G")]).await;
     let Some(tmux) = Tmux::open(&mesh, "").await else { return };
-    tmux.sees_line(&["0%", "/16G", "free"]).await;
+    tmux.sees_line(&["/16G", "free"]).await;
     mesh.nodes[1].kill().await.unwrap();
     tmux.sees_line(&["beta", "does not answer; values are", "s old"]).await;
 

@@ -85,10 +85,16 @@ async fn all_but_the_files_of_the_page_need_the_key_of_this_start() {
     let (web, other) = (Web::start(alpha).await, Web::start(alpha).await);
     let cookie = format!("Cookie: key={}", web.key);
     let requests = ["command", "hint", "log", "files", "file?path=x", "ports"]
-        .map(|it| format!("GET /web/jobs/{job}/{it}"));
+        .into_iter()
+        .chain(["elements", "error", "lines", "links", "search?text=x"])
+        .map(|it| format!("GET /web/jobs/{job}/{it}"))
+        .collect::<Vec<_>>();
     let more = [
         format!("GET /v1/mesh?key={}", web.key),
         format!("POST /web/jobs/{job}/cancel"),
+        format!("POST /web/jobs/{job}/hold"),
+        format!("POST /web/jobs/{job}/release"),
+        format!("POST /web/jobs/{job}/rerun"),
         format!("POST /web/jobs/{job}/ports/80"),
         "GET /unknown".into(),
     ];

@@ -175,8 +175,14 @@ impl Client {
             // Without the queue, the message is only less exact.
             let _ = timeout(ANSWERS_WITHIN, Box::pin(visit)).await;
         }
-        let Some(JobView { id, owner, home, .. }) = found else { return error };
         let nodes = self.nodes().await.unwrap_or_default();
+        let Some(JobView { id, owner, home, .. }) = found else {
+            let is_node = nodes.iter().any(|node| node.name == text);
+            return match other_meaning(text, is_node) {
+                Some(hint) => ApiError { hints: vec![hint], ..error },
+                None => error,
+            };
+        };
         if !nodes.iter().any(|node| node.name == home && node.state.is_alive()) {
             let message =
                 format!("job {id} of {owner} is kept on {home}, which is off or expelled");
@@ -185,8 +191,10 @@ impl Client {
         }
         let told =
             format!("job {id} belongs to {owner} on {home}; an admin can show or cancel it by id");
-        ApiError { message: told, ..error }
-            .hint(format!("{owner} can offer a server to others with `gpuvine serve --allow`"))
+        ApiError { message: told, ..error }.hint(format!(
+            "only {owner} can read its output or enter it; to offer a server to others, {owner} \
+             can use `gpuvine serve --allow`"
+        ))
     }
 
     /// Waits a moment if the daemon has just started, because it may not know the other nodes yet.
@@ -360,4 +368,19 @@ pub(crate) fn keep_one_of_each<T>(views: &mut Vec<T>, job: impl Fn(&T) -> &JobVi
     let key = |view: &T| (job(view).id.clone(), !job(view).state.is_ended());
     views.order_by_cached_key(key);
     views.dedup_by(|later, first| job(later).id == job(first).id);
+}
+
+/// What a user may have meant by a word that names no job.
+fn other_meaning(text: &str, is_node: bool) -> Option<String> {
+    match text.split_once('/') {
+        Some((kind @ ("job" | "jobs" | "pod" | "pods"), _)) => {
+            Some(format!("name the job without `{kind}/`"))
+        }
+        _ if is_node => Some(format!(
+            "{text} is a node: `gpuvine top {text}` shows its GPUs and jobs, and `gpuvine run` and \
+             `gpuvine shell` take --node {text}"
+        )),
+        _ if text == "all" => Some("`cancel` and `jobs` take --all".into()),
+        _ => None,
+    }
 }

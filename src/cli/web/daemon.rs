@@ -12,7 +12,7 @@ use super::answer::Refusal;
 use crate::api::Code;
 use crate::api::client::Client;
 
-/// The only paths that are passed on. They only read, so the key of the page cannot choose a command.
+/// The only paths that are passed on. They only read, so the page's key cannot choose a command.
 const PATHS: [&str; 5] =
     ["/v1/mesh", "/v1/mesh/history", "/v1/mesh/jobs", "/v1/mesh/jobs/{job}", "/v1/mesh/usage"];
 

@@ -28,7 +28,7 @@ impl Merge for bool {
 }
 
 /// Implements [`Merge`] field by field. A list behind `;` is replaced as a whole. A field that is
-/// not named is an error of the compiler. A list behind `!` names fields that a later source unsets.
+/// not named is an error of the compiler. A list behind `!` names the fields that are unset.
 macro_rules! merge_fields {
     ($type:ty: $($field:ident)* $(; $whole:ident)? $(! $dropped:ident)?) => {
         impl $crate::client::job::Merge for $type {

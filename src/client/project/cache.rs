@@ -1,15 +1,14 @@
 //! The caches on a user's machine, and how long their entries stay.
 
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::{env, fs, io};
+use std::{fs, io};
 
-use rustix::fs::{Access, access};
 use rustix::io::Errno;
-use rustix::process::{Pid, geteuid, test_kill_process};
+use rustix::process::{Pid, test_kill_process};
 
 use crate::best_effort;
-use crate::client::user_folder;
+use crate::client::folders::{or_temporary, user_folder};
 use crate::model::time::Duration;
 
 /// A folder whose entries can be made again.
@@ -39,14 +38,8 @@ impl Cache {
         };
         let usual = user_folder("XDG_CACHE_HOME", ".cache")?.join(name);
 
-        // The sandbox of a coding agent has a read-only home. A job needs its git all the same.
-        if matches!(self, Self::Git | Self::Hashes)
-            && !can_create_in(&usual)
-            && let Some(temporary) = own_temporary_folder()
-        {
-            return Some(temporary.join(name));
-        }
-        Some(usual)
+        // A job needs its git even if the home directory is read-only.
+        Some(if matches!(self, Self::Git | Self::Hashes) { or_temporary(usual) } else { usual })
     }
 
     /// How many of the newest entries always stay, and for how long the others do.
@@ -85,22 +78,6 @@ impl Cache {
         }
         Ok(())
     }
-}
-
-/// Whether the user can write to a folder, or can create it.
-fn can_create_in(folder: &Path) -> bool {
-    let mut answers = folder.ancestors().map(|folder| access(folder, Access::WRITE_OK));
-    answers.find(|answer| *answer != Err(Errno::NOENT)) == Some(Ok(()))
-}
-
-/// A folder in the temporary directory. `None` if another account could have put files into it.
-fn own_temporary_folder() -> Option<PathBuf> {
-    let user = geteuid().as_raw();
-    let folder = env::temp_dir().join(format!("gpuvine-cache-{user}"));
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder).ok()?;
-
-    let found = folder.symlink_metadata().ok()?;
-    (found.is_dir() && found.uid() == user && found.mode() & 0o077 == 0).then_some(folder)
 }
 
 #[cfg(test)]

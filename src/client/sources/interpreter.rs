@@ -51,10 +51,23 @@ pub(super) fn run_file(mut command: Vec<OsString>) -> Result<Vec<OsString>, Erro
         (_, true) => Vec::new(),
         (None, false) => {
             let told = format!("{} is not a program", printable(&path.to_string_lossy()));
-            return Err(Error::usage(told).hint("scripts begin with `#!`, e.g. #!/bin/bash"));
+            return Err(Error::usage(told).hint(how_to_run(&path)));
         }
     };
     Ok(before.into_iter().chain(command).collect())
+}
+
+/// What to do with a file that is no program.
+fn how_to_run(path: &Path) -> &'static str {
+    match path.extension().and_then(|extension| extension.to_str()) {
+        Some("yaml" | "yml" | "json") => {
+            "gpuvine reads no job from such a file; name the command and its GPUs, e.g. gpuvine \
+             run --gpus a100:1 python train.py"
+        }
+        Some("toml") => "to read the options of a job from a file, use --file FILE",
+        Some("ipynb") => "to run a notebook, use `gpuvine run jupyter execute --inplace FILE`",
+        _ => "put its interpreter before it, or begin the script with `#!`, e.g. #!/bin/bash",
+    }
 }
 
 /// A warning about a shell script with Windows line ends or a byte order mark that [`run_file`]

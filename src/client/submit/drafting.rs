@@ -1,5 +1,6 @@
 //! Makes a draft of a job: reads what its options name, observes the project, and decides the rest.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use futures::future::OptionFuture;
@@ -22,6 +23,7 @@ use crate::model::text::printable;
 use crate::model::time::Instant;
 use crate::model::user_environment::{CONDA_LIST, ENVIRONMENT_FILE, PIP_LIST};
 use crate::runtime::environment::JOB_NAME;
+use crate::runtime::find_program;
 use crate::runtime::os::open_files;
 
 /// A job that is checked and decided, but whose files are not sent yet.
@@ -128,7 +130,37 @@ impl Sender<'_> {
             let why = "only sbatch and srun know partitions, and gpuvine has no accounts or QOS";
             self.progress.message(&format!("ignored {names}: {why}"));
         }
+        if !self.quiet {
+            self.tell_misplaced_words(options).await;
+        }
         options.files.check()
+    }
+
+    /// Names words of a command that were probably meant for gpuvine. The job runs all the same,
+    /// because a program may have such a name or option.
+    async fn tell_misplaced_words(&self, options: &JobOptions) {
+        let Some((first, rest)) = options.command.split_first() else { return };
+        let is_for_gpus =
+            |word: &OsString| word == "--gpus" || word.as_encoded_bytes().starts_with(b"--gpus=");
+        if options.gpus.is_none() && rest.iter().any(is_for_gpus) {
+            self.progress.message(
+                "--gpus after the program's name goes to the program; to choose the job's GPUs, \
+                 also put it before that name",
+            );
+        }
+
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        if options.node.is_some() || options.image.is_some() || find_program(first, &path).is_some()
+        {
+            return;
+        }
+        let nodes = self.client.nodes().await.unwrap_or_default();
+        if let Some(node) = nodes.iter().find(|node| *first == *node.name) {
+            let name = printable(&node.name);
+            let told =
+                format!("{name} is run as a program; to choose that node, use --node {name}");
+            self.progress.message(&told);
+        }
     }
 
     /// Finds the project, and the data and the results that the options name.

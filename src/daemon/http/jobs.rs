@@ -186,8 +186,8 @@ pub(super) async fn find_with_output(
     let failed = array.failures.first().and_then(|(_, indexes)| indexes.get(0));
     let index = failed.or_else(|| array.spec.indexes.get(0)).unwrap_or_default();
     let id = found.job.task.job;
-    let message = format!("job {id} is an array: each of its elements has its own output");
-    Err(Code::IsArray.error(message).hint(format!("for example: gpuvine logs {id}.{index}")))
+    let message = format!("job {id} is an array: name one of its elements");
+    Err(Code::IsArray.error(message).hint(format!("for example: {id}.{index}")))
 }
 
 /// By its id, the start of its id, its number, or its name.

@@ -1,4 +1,4 @@
-"""The panes of stdout and stderr."""
+"""The pane with the output of a job."""
 
 from playwright.sync_api import expect
 from web_mesh import open_job
@@ -14,44 +14,64 @@ done
 echo DONE"""
 
 
-def lines_of(page, stream):
-    return page.get_by_role("region", name=stream).locator("> div > div")
+def lines_of(page, label="output"):
+    return page.get_by_role("region", name=label).locator("> div")
 
 
-def test_progress_bars_and_warnings_on_stderr_do_not_mix_with_stdout(shared, page):
-    job = shared.submit("desk", "bars", "", "sh", "-c", NESTED_BARS)
+def open_ended_job(shared, page, name, script):
+    job = shared.submit("desk", name, "", "sh", "-c", script)
     shared.on("desk", "wait", job).output()
     open_job(page, shared.web("desk"), job)
-    stdout, stderr = lines_of(page, "stdout"), lines_of(page, "stderr")
-    expect(stdout).to_have_text(["epoch 1 loss", "epoch 2 loss", "DONE"])
+
+
+def test_progress_bars_erase_no_line_of_stdout(shared, page):
+    open_ended_job(shared, page, "bars", NESTED_BARS)
+    expect(lines_of(page).filter(has_text="DONE")).to_have_count(1)
     warnings = [f"warning {number}." for number in range(1, 31)]
-    expect(stderr).to_have_text([*warnings, "epochs 2/2", "steps 2/9"])
-    stderr.last.evaluate("(line) => line.closest('.screens').scrollIntoView()")
-    expect(stderr.last).to_be_in_viewport()
-    expect(stderr.nth(20)).not_to_be_in_viewport()
-    for button, has_room in (("Enlarge stderr", True), ("Enlarge stdout", False)):
-        page.get_by_role("button", name=button).click()
-        line = expect(stderr.nth(20))
-        (line.to_be_in_viewport if has_room else line.not_to_be_in_viewport)()
-        expect(stderr.last).to_be_in_viewport()
-        expect(stdout.last).to_be_in_viewport()
+    stderr = [*warnings, "epochs 2/2", "steps 2/9"]
+    stdout = ["epoch 1 loss", "epoch 2 loss", "DONE"]
+    shown = [line.strip() for line in lines_of(page).all_text_contents() if line.strip()]
+    assert [line for line in shown if line not in stdout] == stderr
+    assert [line for line in shown if line in stdout] == stdout
 
 
-def test_a_stream_without_output_has_no_pane(shared, page):
-    job = shared.submit("desk", "loud", "", "sh", "-c", "seq 3000 >&2")
-    shared.on("desk", "wait", job).output()
-    open_job(page, shared.web("desk"), job)
-    stderr = lines_of(page, "stderr")
-    expect(stderr.last).to_have_text("3000")
-    expect(stderr.first).to_contain_text("earlier output is left out")
-    expect(page.locator(".screen")).to_have_count(1)
+def test_both_streams_are_in_the_order_in_which_the_job_wrote_them(shared, page):
+    script = "echo one; sleep 0.3; echo two >&2; sleep 0.3; echo three"
+    open_ended_job(shared, page, "both", script)
+    expect(lines_of(page)).to_have_text(["one", "two", "three"])
+
+
+def test_search_and_download_have_the_output_that_is_left_out(shared, page):
+    open_ended_job(shared, page, "loud", "echo needle; seq 30000")
+    expect(lines_of(page).last).to_have_text("30000")
+    expect(page.get_by_text("earlier output is left out")).to_be_visible()
+    with page.expect_download() as download:
+        page.get_by_role("button", name="Download").click()
+    assert download.value.path().read_text().split() == ["needle", *map(str, range(1, 30001))]
+
+    page.get_by_label("Search the log").fill("NEEDLE")
+    page.keyboard.press("Enter")
+    expect(lines_of(page, "lines that were found")).to_have_text(["needle"])
+
+
+def test_only_web_addresses_become_links(shared, page):
+    run = "https://wandb.ai/lab/llama/runs/a1"
+    script = f"""cat <<'END'
+wandb: View run at {run}
+javascript:alert(1) data:text/html,x <a href="javascript:alert(2)">a</a> <img src=x>
+END
+printf '\\033]8;;javascript:alert(3)\\007hidden\\033]8;;\\007\\n'"""
+    open_ended_job(shared, page, "links", script)
+    expect(lines_of(page).nth(1)).to_contain_text('<a href="javascript:alert(2)">a</a> <img src=x>')
+    expect(lines_of(page).nth(2)).to_have_text("hidden")
+    pane = page.get_by_role("region", name="output")
+    expect(pane.locator("a, img")).to_have_text([run])
+    # The details of the job name the run, too.
+    expect(page.locator(f"a[href='{run}']")).to_have_count(2)
 
 
 def test_redraws_do_not_erase_the_note_that_earlier_output_is_left_out(shared, page):
     bars = r"for n in $(seq 3000); do printf '\r\033[A\033[2Ktrain %s\neval' $n; done"
-    job = shared.submit("desk", "redraws", "", "sh", "-c", f"seq 3000; {bars}")
-    shared.on("desk", "wait", job).output()
-    open_job(page, shared.web("desk"), job)
-    left_out = "[earlier output is left out; see `gpuvine logs`]"
-    lines = [left_out, *map(str, range(1002, 3000)), "train 3000", "eval"]
-    expect(lines_of(page, "stdout")).to_have_text(lines)
+    open_ended_job(shared, page, "redraws", f"seq 3000; {bars}")
+    expect(lines_of(page)).to_have_text([*map(str, range(1002, 3000)), "train 3000", "eval"])
+    expect(page.get_by_text("earlier output is left out")).to_be_visible()

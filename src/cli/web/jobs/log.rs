@@ -9,7 +9,7 @@ use data_encoding::BASE64;
 use futures::stream;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::sync::mpsc;
+use tokio::sync::mpsc::{self, Sender};
 
 use crate::api::attach::{Frame, Position};
 use crate::api::client::{Client, ClientError, OutputReader, Wanted};
@@ -54,7 +54,7 @@ pub(super) async fn follow(
 /// Answers with each value that `send` gives to the channel, as one line. An error is the last one.
 pub(super) async fn json_lines(
     worker: &Worker,
-    send: impl AsyncFnOnce(&Client, &mpsc::Sender<Value>) -> Result<(), ClientError> + Send + 'static,
+    send: impl AsyncFnOnce(&Client, &Sender<Value>) -> Result<(), ClientError> + Send + 'static,
 ) -> Response {
     let (sender, mut receiver) = mpsc::channel(PIECES_MAX);
     let work = move |client: Client| async move {
@@ -80,7 +80,7 @@ async fn send(
     client: &Client,
     job: &str,
     wanted: Wanted,
-    to: &mpsc::Sender<Value>,
+    to: &Sender<Value>,
 ) -> Result<(), ClientError> {
     let mut next = wanted.from;
     let latest = wanted.latest;

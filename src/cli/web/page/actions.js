@@ -38,7 +38,11 @@ export class Actions {
       "div.toolbar.push",
       { key: "active" },
       waits && !isService && h("button", { onclick: toggle }, isHeld ? "Release" : "Hold"),
-      h("button.danger", { key: "cancel", id: "cancel", onclick: () => this.#askToCancel(job) }, "Cancel job"),
+      h(
+        "button.danger",
+        { key: "cancel", id: "cancel", onclick: () => this.#askToCancel(job) },
+        "Cancel job",
+      ),
     );
   }
 
@@ -92,7 +96,11 @@ export class Actions {
 
     /** @type {(isBusy: boolean, error?: ApiError) => void} */
     const show = (isBusy, error) => {
-      const close = h("button", { autofocus: true, onclick: () => dialog.close() }, isBusy ? "Close" : refusal);
+      const close = h(
+        "button",
+        { autofocus: true, onclick: () => dialog.close() },
+        isBusy ? "Close" : refusal,
+      );
       const props = { id: "confirm", class: verb === "cancel" && "danger", disabled: isBusy };
       const agree = h("button", { ...props, onclick: confirm }, isBusy ? "Working…" : button);
       const buttons = h("div.actions", {}, close, agree);

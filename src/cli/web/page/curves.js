@@ -37,8 +37,20 @@ const MEASURES = [
     of: (gpu) => gpu.memory_used_bytes?.map((bytes) => bytes && bytes / GIB) ?? [],
     top: (gpu) => Math.ceil((gpu.memory_bytes ?? 0) / GIB),
   },
-  { title: "CPU", unit: " CPUs", isOfNode: true, of: (node) => node.cpus ?? [], top: nextMultiple(2) },
-  { title: "RAM", unit: " GiB", isOfNode: true, of: (node) => node.ram ?? [], top: nextMultiple(2) },
+  {
+    title: "CPU",
+    unit: " CPUs",
+    isOfNode: true,
+    of: (node) => node.cpus ?? [],
+    top: nextMultiple(2),
+  },
+  {
+    title: "RAM",
+    unit: " GiB",
+    isOfNode: true,
+    of: (node) => node.ram ?? [],
+    top: nextMultiple(2),
+  },
   { title: "Power", unit: " W", of: (gpu) => gpu.power_watts ?? [], top: nextMultiple(100) },
   { title: "Temperature", unit: " °C", of: (gpu) => gpu.temperature ?? [], top: nextMultiple(100) },
 ];
@@ -99,7 +111,12 @@ function nodeLines(history) {
   return history.nodes.flatMap(({ name, machine }) => {
     if (!machine) return [];
     const cpus = machine.cpu_percent.map((percent) => percent / 100);
-    return { label: name, at: machine.at, cpus, ram: machine.memory_bytes.map((bytes) => bytes / GIB) };
+    return {
+      label: name,
+      at: machine.at,
+      cpus,
+      ram: machine.memory_bytes.map((bytes) => bytes / GIB),
+    };
   });
 }
 
@@ -207,7 +224,12 @@ class Chart {
       cursor: { y: false, drag: { x: false }, sync: { key: "load" } },
       scales: {
         // The library would stretch the axis of a single point over years.
-        x: { range: ({ data: [times] }) => [times[0], Math.max(times[times.length - 1], times[0] + SPAN_MIN)] },
+        x: {
+          range: ({ data: [times] }) => [
+            times[0],
+            Math.max(times[times.length - 1], times[0] + SPAN_MIN),
+          ],
+        },
         y: { range: (_plot, _least, most) => [0, top(most)] },
       },
       axes: [

@@ -33,7 +33,8 @@ export function elementsCard(signal, latest, actions) {
     signal,
     ({ params, now }) => [queryOf(params), isActive(latest()) && Math.floor(now / REFRESH)],
     /** @returns {Promise<{ elements: ArrayElement[], total: number }>} */
-    ({ params }, signal) => api(jobPath(latest().id, "elements"), { query: queryOf(params), signal }),
+    ({ params }, signal) =>
+      api(jobPath(latest().id, "elements"), { query: queryOf(params), signal }),
   );
 
   return (/** @type {Job} */ job, /** @type {number} */ now) => {

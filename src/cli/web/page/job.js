@@ -8,14 +8,13 @@ import { followCurves } from "./curves.js";
 import { h, render } from "./dom.js";
 import { elementsCard } from "./elements.js";
 import { filesCard } from "./files.js";
+import { followFindings } from "./findings.js";
 import { between, clock, duration, quoted, shortModel } from "./format.js";
-import { logCard, taskOf } from "./log.js";
+import { logCard } from "./log.js";
 import {
   card,
   facts,
   gpusWanted,
-  hasErrorLine,
-  isActive,
   nodeLinks,
   problem,
   reasonOf,
@@ -73,18 +72,8 @@ function panels(latest, signal) {
     /** @returns {Promise<{ words: string[] } | null>} */ async (_, signal) =>
       latest.may_access ? api(jobPath(latest.id, "command"), { signal }) : null,
   );
-  /** @type {(what: string, isWanted: () => boolean, id?: () => string) => { value?: any }} */
-  const followPart = (what, isWanted, id = () => latest.id) =>
-    follow(
-      signal,
-      // A tracker prints its link some time after the start.
-      ({ now }) => [latest.state, isWanted(), id(), what === "links" && isActive(latest) && Math.floor(now / 15_000)],
-      async (_, signal) => (isWanted() ? api(jobPath(id(), what), { signal }) : null),
-    );
-  const error = followPart("error", () => hasErrorLine(latest));
-  const hint = followPart("hint", () => hasErrorLine(latest) || (latest.may_access && !isActive(latest)));
-  const links = followPart("links", () => latest.may_access && latest.started !== null, () => taskOf(latest));
-  const hasElements = latest.may_access && latest.array && !latest.details?.service;
+  const findings = followFindings(signal, () => latest);
+  const hasElements = latest.may_access && !!latest.array && !latest.details?.service;
   const elements = hasElements && elementsCard(signal, () => latest, actions);
   const [log, files, ports] = [logCard(signal), filesCard(signal), portsCard(signal)];
   // An admin may read the log of another user's job, but not its files or ports.
@@ -111,25 +100,16 @@ function panels(latest, signal) {
     const about = card(
       "Details",
       false,
-      h("div.padded", {}, details(job, line.value?.words ?? [], links.value ?? [], now)),
+      h("div.padded", {}, details(job, line.value?.words ?? [], findings.links(), now)),
     );
     const main = job.may_access ? h("div.log", {}, log(job)) : hidden;
     const side = h("div.stack", {}, about, job.may_access && inside(job));
     const reason = job.reason && h("p.lead", { key: "reason" }, reasonOf(job, now));
-    const failure =
-      (error.value || hint.value) &&
-      h(
-        "div.card.failure",
-        { key: "failure", role: "region", "aria-label": "Failure" },
-        error.value && h("code", {}, error.value),
-        // The browser may be on another machine.
-        hint.value && h("p.muted", {}, `Hint: ${hint.value} (on the machine that runs gpuvine web)`),
-      );
     return [
       heading,
       reason,
       problem(actions.error),
-      failure,
+      findings.failure(),
       curves.draw(),
       elements && elements(job, now),
       h("div.columns", { key: "columns" }, main, side),
@@ -180,7 +160,13 @@ function details(job, words, links, now) {
     ["Time limit", !job.ends_by && job.time_limit_secs !== null && duration(job.time_limit_secs)],
     ["Ended", at(job.ended)],
     ["Exit code", job.exit_code],
-    ["Links", links.length > 0 && links.map((href) => h("a.link.clip", { href, target: "_blank", rel: "noopener noreferrer" }, href))],
+    [
+      "Links",
+      links.length > 0 &&
+        links.map((href) =>
+          h("a.link.clip", { href, target: "_blank", rel: "noopener noreferrer" }, href),
+        ),
+    ],
     ["Attempt", job.attempt > 1 && job.attempt],
     ["Notifications", job.notify && [`to ${job.notify.host}`, job.notify.deliveries.map(delivery)]],
   ]);

@@ -6,7 +6,15 @@ import { api, jobPath } from "./api.js";
 import { h, render } from "./dom.js";
 import { between, count, measure, userClass } from "./format.js";
 import { openJob } from "./job.js";
-import { choice, chosen, gpusWanted, hasErrorLine, jobAddress, missing, nodeLinks } from "./parts.js";
+import {
+  choice,
+  chosen,
+  gpusWanted,
+  hasErrorLine,
+  jobAddress,
+  missing,
+  nodeLinks,
+} from "./parts.js";
 import { problem, reasonOf, stateOf, statePill, table, user } from "./parts.js";
 import { expectedStart } from "./queue.js";
 import { follow, notify, setParams, watch } from "./store.js";

@@ -64,7 +64,8 @@ export function logCard(signal) {
     const task = taskOf(job);
     const mayHaveOutput =
       job.started !== null || job.state !== "waiting" || job.attempt > 1 || !!job.details?.service;
-    if (!mayHaveOutput) return card("Log", false, h("p.empty", {}, "The log begins when the job starts."));
+    if (!mayHaveOutput)
+      return card("Log", false, h("p.empty", {}, "The log begins when the job starts."));
     if (task !== open.task) {
       open.stop.abort();
       open = { task, log: newLog(), stop: new AbortController() };
@@ -80,7 +81,14 @@ export function logCard(signal) {
       "div.toolbar.push",
       {},
       task !== job.id && taskField(job, task),
-      h("input.find", { type: "search", placeholder: "Search", "aria-label": "Search the log", value: text, onchange, onsearch: onchange }),
+      h("input.find", {
+        type: "search",
+        placeholder: "Search",
+        "aria-label": "Search the log",
+        value: text,
+        onchange,
+        onsearch: onchange,
+      }),
       h("button", { disabled: saving.isBusy, onclick }, saving.isBusy ? "Saving…" : "Download"),
     );
     const isLive = job.state === "running" && !hasEnded && !error;
@@ -88,7 +96,12 @@ export function logCard(signal) {
     const remark = text
       ? (result?.summary ?? "searching the whole log…")
       : (isCut || screen.isCut) && "earlier output is left out; search and download have it";
-    const pane = h("div.screens", {}, remark && h("div.divider", {}, remark), (result ? found : screen).element);
+    const pane = h(
+      "div.screens",
+      {},
+      remark && h("div.divider", {}, remark),
+      (result ? found : screen).element,
+    );
     const problems = [error, saving.error, text ? search.error : undefined].map(problem);
     return card("Log", [isLive && h("span.pill.good", {}, "live"), tools], problems, pane);
   };

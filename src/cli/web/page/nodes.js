@@ -28,9 +28,19 @@ function valueOf(node, column) {
 
 /** @type {(now: number) => Column<MeshNode>[]} */
 const columns = (now) => [
-  ["Node", "", (node) => h("a", { href: nodeAddress(node.id), "data-item": true }, node.name), "name"],
+  [
+    "Node",
+    "",
+    (node) => h("a", { href: nodeAddress(node.id), "data-item": true }, node.name),
+    "name",
+  ],
   ["State", "pills", (node) => [statePill(node.state), silence(node), roles(node)], "state"],
-  ["Free", "number", (node) => node.gpus.length > 0 && `${freeGpus(node)} of ${node.gpus.length}`, "free"],
+  [
+    "Free",
+    "number",
+    (node) => node.gpus.length > 0 && `${freeGpus(node)} of ${node.gpus.length}`,
+    "free",
+  ],
   [
     "Load",
     "optional",

@@ -98,7 +98,14 @@ function rowOf({ stream, text }) {
   let style = {};
   (text ?? "").split(ESCAPE).forEach((part, at) => {
     const start = at === 0 ? 0 : part.indexOf("m") + 1;
-    if (start > 0) style = restyle(style, part.slice(0, start - 1).split(";").map(Number));
+    if (start > 0)
+      style = restyle(
+        style,
+        part
+          .slice(0, start - 1)
+          .split(";")
+          .map(Number),
+      );
     if (start === part.length) return;
 
     const css = cssOf(style);

@@ -64,7 +64,9 @@ function describe(node, gpu, now) {
   const load = [measure(gpu.utilization, "%"), `${used} of ${gib(gpu.memory_bytes)} GiB`];
   load.push(measure(gpu.power_watts, " W"), measure(gpu.temperature, " °C"));
   const state = jobs.length ? jobs : [reservation(gpu)?.join(" ") ?? gpu.why ?? gpu.state];
-  return [`${node.name}, GPU ${gpu.index}: ${shortModel(gpu)}`, ...state, load.join(" · ")].join("\n");
+  return [`${node.name}, GPU ${gpu.index}: ${shortModel(gpu)}`, ...state, load.join(" · ")].join(
+    "\n",
+  );
 }
 
 /**

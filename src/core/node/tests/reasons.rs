@@ -28,10 +28,10 @@ fn an_array_waits_for_its_own_elements() {
     let mut mesh = Mesh::new(&[2, 0]);
     submit(&mut mesh, |spec| spec.array = Some("0-9%1".parse().unwrap()));
     mesh.run(Duration::from_millis(50));
-    assert_eq!((seen(&mesh).state, seen(&mesh).reason), (JobStatus::Running, None));
+    let limit = Some(JobReason::AtOnce { limit: 1 });
+    assert_eq!((seen(&mesh).state, &seen(&mesh).reason), (JobStatus::Running, &limit));
     let home = &mesh.nodes[&mesh.ids[HOME]];
     let element = home.element_snapshot(JOB, 5, None, mesh.now).unwrap();
-    let limit = Some(JobReason::AtOnce { limit: 1 });
     assert_eq!((element.state, element.reason), (JobStatus::Waiting, limit));
 
     let cancel = jobs::Input::CancelElement { array: JOB, index: 5, now: false };

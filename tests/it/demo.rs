@@ -1,0 +1,74 @@
+//! `gpuvine demo` gives a first job, and leaves nothing behind.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::Stdio;
+
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
+use tokio::process::Command;
+
+use crate::support::{call, code, mesh, program, text};
+
+/// The home directory and the temporary directory of the demo's user.
+fn place() -> tempfile::TempDir {
+    let place = tempfile::tempdir_in("/var/tmp").unwrap();
+    fs::set_permissions(place.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    place
+}
+
+fn demo(place: &Path, script: &str) -> Command {
+    let mut command = Command::new(program().path);
+    command.env_clear().env("PATH", "/usr/bin:/bin").env("HOME", place).env("TMPDIR", place);
+    command.args(["demo", "--", "sh", "-ec", script]).current_dir(place).kill_on_drop(true);
+    command
+}
+
+fn assert_nothing_is_left(place: &Path) {
+    let files: Vec<_> = place.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
+    assert!(files.is_empty(), "{files:?}");
+    for process in fs::read_dir("/proc").unwrap().flatten() {
+        let line = text(&fs::read(process.path().join("cmdline")).unwrap_or_default());
+        assert!(!line.contains(place.to_str().unwrap()), "{line}");
+    }
+}
+
+#[deadline::test]
+async fn the_tour_works_beside_a_real_mesh() {
+    let (place, real) = (place(), mesh(&[("real", "sim:1xT4-16G")]).await);
+    let tour = "gpuvine gpus; gpuvine run -- nvidia-smi -L; gpuvine wait -q too-big || true
+                gpuvine why too-big; gpuvine top; ls examples/finetune
+                echo x | gpuvine secret set TOKEN; gpuvine start --new || exit 7";
+    let mut command = demo(place.path(), tour);
+    let output = call(command.env("GPUVINE_DIR", &real.nodes[0].dir), b"").await.unwrap();
+    let printed = text(&[&output.stdout[..], &output.stderr].concat());
+    assert_eq!(code(&output), 7, "{printed}");
+    let parts = ["http://localhost:", "llama", ": simulated ", "--gpu-mem 80G", "train.py"];
+    for part in parts.into_iter().chain(["already set up"]) {
+        assert!(printed.contains(part), "{part}: {printed}");
+    }
+
+    assert_nothing_is_left(place.path());
+    assert_eq!(real.nodes[0].output(&["jobs", "--json"]).await.unwrap().trim(), "[]");
+    real.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn nothing_is_left_after_a_signal() {
+    for signal in [Signal::HUP, Signal::KILL] {
+        let place = place();
+        let mut command = demo(place.path(), "echo ready; read line");
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().unwrap();
+        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        assert_eq!(lines.next_line().await.unwrap().unwrap(), "ready");
+
+        kill_process(Pid::from_raw(child.id().unwrap().cast_signed()).unwrap(), signal).unwrap();
+        let mut stderr = child.stderr.take().unwrap();
+        child.wait().await.unwrap();
+        // The process that removes the mesh is the last one that has this pipe.
+        stderr.read_to_end(&mut Vec::new()).await.unwrap();
+        assert_nothing_is_left(place.path());
+    }
+}

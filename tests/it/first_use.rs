@@ -1,0 +1,102 @@
+//! What new users type gets them to their first job, or to the right command.
+
+use crate::brevity::without_daemon;
+use crate::support::desk::Desk;
+
+/// The commands that a long help lists.
+fn commands_in(help: &str) -> Vec<&str> {
+    let lists = help.split("\n\n").filter(|part| !part.starts_with("Example"));
+    let rows = lists.flat_map(|list| list.lines().skip(1));
+    let names = rows.filter_map(|row| row.strip_prefix("  ")?.split_once("  ").map(|it| it.0));
+    names.filter(|name| name.starts_with(char::is_lowercase) && *name != "help").collect()
+}
+
+#[deadline::test]
+async fn each_short_help_fits_one_screen() {
+    let (_, all) = without_daemon("--help").await;
+    let commands = commands_in(&all);
+    assert!(commands.len() > 50, "{all}");
+    for command in commands.into_iter().chain([""]) {
+        let (exit, help) = without_daemon(format!("{command} -h").trim()).await;
+        let width = help.lines().map(|line| line.chars().count()).max().unwrap();
+        assert!(exit == 0 && width <= 80 && help.lines().count() < 24, "{command}:\n{help}");
+    }
+}
+
+#[deadline::test]
+async fn a_mistake_gets_a_true_hint_or_none() {
+    for (line, wanted, wrong) in [
+        ("run --rm ubuntu", "leave it out", "--preemptible"),
+        ("get pods", "`gpuvine jobs`", "pull"),
+        ("config", "start --help", "ssh-config"),
+        ("docs", "--help", "doctor"),
+        ("rnu true", "'run'", "rerun"),
+        ("status train", "gpuvine why JOB", "similar"),
+        ("jobs -o json", "--json", "similar"),
+        ("ls", "`gpuvine jobs`", "similar"),
+        ("ssh server", "shell --node NODE", "similar"),
+        ("banana", "banana", "similar"),
+        ("run true", "start --new", "similar"),
+    ] {
+        let (exit, told) = without_daemon(line).await;
+        assert!(exit != 0 && told.contains(wanted) && !told.contains(wrong), "{line}: {told}");
+    }
+}
+
+#[deadline::test]
+async fn a_command_in_the_style_of_another_tool_names_our_option() {
+    let desk = Desk::new(&[("task.yaml", "run: python train.py\n")]).await;
+    for (line, wanted) in [
+        ("run 'python train.py'", "sh -c 'python train.py'"),
+        ("run pytorch/pytorch:latest python", "--image pytorch/pytorch:latest"),
+        ("run -v ./data:/data python", "--data PATH"),
+        ("run task.yaml", "name the command and its GPUs"),
+        ("logs", "you have no jobs yet"),
+        ("logs job/train", "without `job/`"),
+        ("shell alpha", "terminal"),
+        ("show alpha", "alpha is a node"),
+        ("run --data s3://b/x true", "rclone sync"),
+        ("run --out s3://b/x true", "rclone copy"),
+        ("submit -o gs://b/log true", "rclone copy"),
+    ] {
+        desk.prints(&format!("fails gpuvine {line}"), &[wanted]).await;
+    }
+    assert_eq!(desk.run("gpuvine jobs --json; ls").await, "[]\nstep.sh\ntask.yaml\n");
+
+    desk.prints("fails gpuvine run alpha hostname", &["use --node alpha"]).await;
+    desk.prints("gpuvine run echo --gpus 2", &["goes to the program", "--gpus 2\n"]).await;
+    desk.prints("gpuvine logs", &["your latest job", "--gpus 2\n"]).await;
+    desk.prints("gpuvine jobs -u ada; gpuvine top nodes", &["echo", "4 of 4 GPUs"]).await;
+    assert!(!desk.run("gpuvine jobs -u admin").await.contains("echo"));
+}
+
+#[deadline::test]
+async fn a_mesh_without_gpus_names_the_ways_to_a_first_job() {
+    let desk = Desk::with_nodes(&[("alpha", "ada", "cpu"), ("laptop", "ada", "none")], &[]).await;
+    desk.prints("fails gpuvine run true", &["--gpus 0", "gpuvine demo"]).await;
+}
+
+#[deadline::test]
+async fn simulated_gpus_are_called_simulated() {
+    let desk = Desk::new(&[]).await;
+    let first = ["GPU 0 (simulated A100)", "GPU 0: simulated A100"];
+    desk.prints("gpuvine run -J a nvidia-smi -L", &first).await;
+    for command in ["gpus", "top", "show a"] {
+        desk.prints(&format!("gpuvine {command}"), &["simulated"]).await;
+    }
+    let doctor = crate::support::gpuvine(&desk.mesh.nodes[0], &["doctor"], b"").await;
+    assert!(crate::support::text(&doctor.stdout).contains("simulated"));
+}
+
+#[deadline::test]
+async fn a_forwarding_in_the_background_is_stopped_by_its_job() {
+    let desk = Desk::new(&[]).await;
+    desk.run("submit -J a sleep 600; until gpuvine why a | grep -q ^running; do :; done").await;
+    let forwarded = desk.run("gpuvine forward -d a 0:8888").await;
+    let (_, rest) = forwarded.split_once("localhost:").unwrap();
+    let port: u16 = rest.split(|it: char| !it.is_ascii_digit()).next().unwrap().parse().unwrap();
+    assert!(std::net::TcpStream::connect(("127.0.0.1", port)).is_ok());
+
+    desk.prints("gpuvine forward --stop a", &["closed the forwarded ports"]).await;
+    desk.prints("fails gpuvine forward --stop a", &["no port of job"]).await;
+}
