@@ -45,7 +45,7 @@ pub(crate) use self::folders::{state_home, user_folder};
 pub(crate) use self::indexes::index_of;
 use crate::model::time::Duration;
 
-/// The variable that the shell of `gpuvine demo` has. Its value is the demo's directory.
+/// The variable that all processes of `gpuvine demo` have. Its value is the demo's directory.
 pub(crate) const DEMO: &str = "GPUVINE_DEMO";
 
 /// Time between two tries to take a lock. A thread that waited for it would block Ctrl-C.

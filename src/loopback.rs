@@ -9,7 +9,7 @@ mod keeper;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -94,7 +94,8 @@ impl Mesh {
         all.extend(["--dir".into(), self.folder(node).into()]);
         all.extend(arguments.iter().map(OsString::from));
 
-        File::create(log)?;
+        // The log of `gpuvine web` has the key of its page.
+        create_private(log)?;
         let order = Order { arguments: all, log: log.into() };
         let input = self.keeper.stdin.as_mut().context("the mesh has ended")?;
         Ok(writeln!(input, "{}", serde_json::to_string(&order)?)?)
@@ -110,10 +111,11 @@ impl Mesh {
         arguments.extend(["--listen", "/ip4/127.0.0.1/tcp/0"]);
         arguments.extend(options);
 
-        let ticket;
+        let ticket = self.folder(node).with_extension("ticket");
         if let Some(founder) = self.nodes.first() {
-            ticket = self.run(founder, &["invite", "--user", user]).await?;
-            arguments.extend(["--join", &ticket]);
+            let text = self.run(founder, &["invite", "--user", user]).await?;
+            create_private(&ticket)?.write_all(text.as_bytes())?;
+            arguments.extend(["--join", ticket.to_str().context("TMPDIR is not UTF-8")?]);
         } else {
             self.run(node, &["init", "--user", user]).await?;
         }
@@ -186,6 +188,10 @@ fn command(program: &Path, root: &Path) -> Command {
     }
     command.env(DEMO, root);
     command
+}
+
+fn create_private(path: &Path) -> io::Result<File> {
+    File::options().write(true).create(true).truncate(true).mode(0o600).open(path)
 }
 
 fn create_root() -> Result<PathBuf> {

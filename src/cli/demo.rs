@@ -137,8 +137,9 @@ pub(crate) async fn run(args: Args, printer: &Printer) -> Result<Exit, Failure> 
     }
 
     let exit = shell(&mesh, &args.command, &mut signals).await;
+    let root = mesh.root().to_owned();
     drop(mesh);
-    if !printer.json {
+    if !printer.json && !root.exists() {
         printer.message("the demo's mesh and its files are removed");
     }
     exit

@@ -121,6 +121,10 @@ pub(super) async fn run(
     client: &Client,
     printer: &Printer,
 ) -> Result<Exit, Failure> {
+    // With a whole id, ports can be closed while no daemon answers.
+    if args.stop && stop::has_any(&args.job) {
+        return stop::all(&args.job, printer).await;
+    }
     let (_, job) = client.find(&args.job).await?;
     if args.detach && job.state.is_ended() {
         return Err(Code::Ended.error(messages::job_state(&job)).into());

@@ -2,8 +2,8 @@
 
 use super::exit::Failure;
 use super::output::Printer;
-use crate::api::Code;
 use crate::api::client::Client;
+use crate::api::{Code, messages};
 use crate::client::user;
 
 /// The named job, or else the id of the job that the user has submitted last.
@@ -16,7 +16,10 @@ pub(super) async fn named_or_latest(
         return Ok(named);
     }
 
-    let (jobs, _) = user::jobs(client).await?;
+    let (jobs, missing) = user::jobs(client).await?;
+    if !missing.is_empty() {
+        printer.message(&format!("a later job may be missing: {}", messages::list(missing)));
+    }
     let Some(job) = jobs.into_iter().max_by(|one, other| one.submitted.cmp(&other.submitted))
     else {
         let error = Code::NoSuchJob.error("you have no jobs yet");

@@ -20,11 +20,14 @@ pub(super) async fn rerun(job: &str, client: &Client) -> Result<String, Failure>
     let output = command.arg(job).stdin(Stdio::null()).output().await?;
 
     let id = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-    if !id.is_empty() {
+    if output.status.success() {
         return Ok(id);
     }
 
     let told = String::from_utf8_lossy(&output.stderr);
     let reasons = told.lines().map(|line| line.strip_prefix("gpuvine: ").unwrap_or(line));
-    Err(Code::Failed.error(reasons.collect::<Vec<_>>().join("; ")).into())
+    // The jobs that should follow may have failed.
+    let submitted = format!("job {id} was submitted");
+    let all = Some(submitted.as_str()).filter(|_| !id.is_empty()).into_iter().chain(reasons);
+    Err(Code::Failed.error(all.collect::<Vec<_>>().join("; ")).into())
 }

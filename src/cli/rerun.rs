@@ -92,15 +92,10 @@ pub(super) async fn run(
     }
     let (globals, client) = (&globals, &globals.client()?);
     let (job, element) = find_named(&named, client).await?;
-    if Submission::read(&job.id).is_none() && !elsewhere::adopt(&job, yes, client, printer).await? {
-        let refusal = not_submitted_here(&job);
-        // A rerun that was killed during its submission leaves a cancelled job with the name.
-        return Err(match History::read().last_with_name(&named) {
-            Some(id) => {
-                refusal.hint(format!("for the earlier job with that name: gpuvine rerun {id}"))
-            }
-            None => refusal,
-        });
+    let mut of_home = None;
+    if Submission::read(&job.id).is_none() && History::read().latest(&job.id) == job.id {
+        let record = elsewhere::record(&job, &typed.job, yes, client, printer).await?;
+        of_home = Some(record.ok_or_else(|| without_record(&job, &named))?);
     }
     let named = job;
     let elements = match (all, typed.job.array.clone(), element) {
@@ -117,7 +112,10 @@ pub(super) async fn run(
     latest(&named, &History::read(), client, Notice::new(printer, quiet)).await?;
     let what = || "waiting for another `gpuvine rerun` to submit its jobs".into();
     let lock = Notice::new(printer, quiet).during(what, history::lock()).await?;
-    let (listed, history) = (client.jobs(false).await?, History::read());
+    let (listed, mut history) = (client.jobs(false).await?, History::read());
+    if let Some(submission) = of_home {
+        history.insert(named.id.clone(), submission);
+    }
     let old = latest(&named, &history, client, Notice::new(printer, quiet)).await?;
     let mut rerun = Rerun { history, listed, lock, quiet, globals, client, printer };
     let dependents = rerun.unstarted_dependents(&old.id).await?;
@@ -206,6 +204,16 @@ async fn latest(
     }
     let what = || format!("waiting for the results of job {id}");
     Ok(notice.during(what, wait::ended(client, id)).await?)
+}
+
+/// The refusal of the job that the user has `named`, if it has no submission.
+fn without_record(job: &JobView, named: &str) -> Failure {
+    let refusal = not_submitted_here(job);
+    // A rerun that was killed during its submission leaves a cancelled job with the name.
+    match History::read().last_with_name(named) {
+        Some(id) => refusal.hint(format!("for the earlier job with that name: gpuvine rerun {id}")),
+        None => refusal,
+    }
 }
 
 /// Why a job without a submission cannot be repeated.

@@ -15,10 +15,13 @@ use crate::client::progress::Notice;
 use crate::client::results::unnamed::tell_left_files;
 use crate::clock;
 use crate::model::text::printable;
-use crate::model::time::{Duration, parse_duration};
+use crate::model::time::{Duration, Instant, parse_duration};
 
 /// The exit code after `--timeout`: `EX_TEMPFAIL`. 124 means that a job has reached its own limit.
 const TIMED_OUT: u8 = 75;
+
+/// How long `wait` may still take after `--timeout`, to ask for the states and print them.
+const TOLD_WITHIN: Duration = Duration::from_secs(5);
 
 /// Shortest time between two requests.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
@@ -49,14 +52,31 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
+    let give_up_at = args.timeout.map(|limit| clock::now() + limit);
+    tokio::select! {
+        exit = Box::pin(wait_and_tell(&args, give_up_at, client, printer)) => exit,
+        () = clock::sleep_until(give_up_at.map(|at| at + TOLD_WITHIN)) => Ok(timed_out(printer)),
+    }
+}
+
+fn timed_out(printer: &Printer) -> Exit {
+    printer.message("--timeout has passed; the jobs continue, so you can wait again");
+    Exit::Task(TIMED_OUT)
+}
+
+async fn wait_and_tell(
+    args: &Args,
+    give_up_at: Option<Instant>,
+    client: &Client,
+    printer: &Printer,
+) -> Result<Exit, Failure> {
     // A mistake in a name must not hide behind the time limit, or behind a job that has ended.
     let mut ids = Vec::new();
     for typed in args.jobs.iter().filter(|_| args.any || args.timeout.is_some()) {
         ids.push(client.until_answered(async |client| client.find(typed).await).await?.1.id);
     }
 
-    let give_up_at = args.timeout.map(|limit| clock::now() + limit);
-    let mut ends = std::pin::pin!(ends(&args, client));
+    let mut ends = std::pin::pin!(ends(args, client));
     let (typed, jobs): (Vec<&String>, Vec<JobView>) = tokio::select! {
         biased;
         ends = &mut ends => ends?.into_iter().unzip(),
@@ -66,8 +86,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
             let is_over = |job: &JobView| job.state.is_ended() && !is_downloading(job);
             if !(jobs.iter().all(is_over) || args.any && jobs.iter().any(is_over)) {
                 printer.value(&jobs, |jobs| lines(jobs))?;
-                printer.message("--timeout has passed; the jobs continue, so you can wait again");
-                return Ok(Exit::Task(TIMED_OUT));
+                return Ok(timed_out(printer));
             }
             ends.await?.into_iter().unzip()
         }
@@ -78,7 +97,8 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         is_complete &= left_elements(typed, job).inspect(|left| printer.message(left)).is_none();
         is_complete &= output_written(client, job, printer).await;
     }
-    let diagnosed = why::diagnose(&jobs, client).await;
+    let shown = if args.quiet && !printer.json { &[] } else { jobs.as_slice() };
+    let diagnosed = why::diagnose(shown, client).await;
     printer.value(&diagnosed, |_| lines(&jobs))?;
     if !args.quiet {
         usage::tell(client, &jobs, printer).await;

@@ -12,8 +12,10 @@ use crate::api::{JobReason, JobStatus, JobView, messages};
 use crate::client::failure::Diagnosis;
 use crate::model::text::printable;
 
-/// Most jobs whose output one command reads, and for which it prints a hint.
+/// Most jobs whose output one command reads.
 const DIAGNOSED_MAX: usize = 20;
+
+/// Most hints that one command prints.
 const HINTS_MAX: usize = 3;
 
 #[derive(Debug, clap::Args)]

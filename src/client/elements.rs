@@ -21,6 +21,8 @@ const READ_WITHIN: Duration = Duration::from_secs(2);
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Group {
     Failed,
+    /// Ended in an array that has too many failed or cancelled elements to list them all.
+    Unlisted,
     Running,
     Waiting,
     Succeeded,
@@ -69,7 +71,10 @@ pub(crate) async fn list(
 /// All indexes with their groups, in the order of the table.
 fn grouped(array: &ArrayView) -> Vec<(Group, u32)> {
     let Ok(Array { indexes, .. }) = array.spec.parse() else { return Vec::new() };
-    let mut groups = vec![Group::Succeeded; indexes.len() as usize];
+    let lacks_cancelled = array.cancelled > 0 && array.cancelled_indexes.is_empty();
+    let is_complete = array.failures_missing == 0 && !lacks_cancelled;
+    let rest = if is_complete { Group::Succeeded } else { Group::Unlisted };
+    let mut groups = vec![rest; indexes.len() as usize];
     let failed = array.failures.iter().map(|failure| (Group::Failed, &failure.indexes));
     let others = [
         (Group::Running, &array.running_indexes),

@@ -92,7 +92,9 @@ fn failed_task(job: &JobView) -> Option<(String, Option<u32>)> {
         _ if job.details.service.is_some() => return None,
         (Some(array), _) => {
             let failed = array.failures.iter().filter(|failure| failure.exit_code.is_some());
-            let indexes = failed.filter_map(|failure| failure.indexes.parse::<Indexes>().ok());
+            // A list may have more ranges than one array can. The first range is the lowest.
+            let first = failed.filter_map(|failure| failure.indexes.split(',').next());
+            let indexes = first.filter_map(|range| range.parse::<Indexes>().ok());
             indexes.map(|indexes| indexes.min()).min()?
         }
         _ if job.state != JobStatus::Failed => return None,

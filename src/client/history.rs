@@ -195,7 +195,7 @@ pub(crate) fn has_input() -> bool {
 /// Waits until no other process repeats a job, so that two of them do not repeat the same one.
 pub(crate) async fn lock() -> io::Result<Arc<File>> {
     let path = folder().join("lock");
-    let lock = File::options().append(true).create(true).open(&path);
+    let lock = create_folder().and_then(|()| File::options().append(true).create(true).open(&path));
     let lock = lock
         .map_err(|error| io::Error::other(format!("cannot write {}: {error}", path.display())))?;
     Ok(Arc::new(super::locked(lock).await))

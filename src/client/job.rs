@@ -313,6 +313,11 @@ impl JobOptions {
         self.upload_max.or(self.upload_max_of_project).map(|max| max.as_u64())
     }
 
+    /// Whether `rerun --without` names the option of this field.
+    pub(crate) fn drops(&self, field: &str) -> bool {
+        self.dropped.iter().any(|dropped| dropped == field)
+    }
+
     /// The options about files, as words of a command line. URLs lack their keys.
     pub(crate) fn file_options(&self) -> Vec<String> {
         let text = |path: &PathBuf| match path.to_string_lossy() {
@@ -334,6 +339,7 @@ impl JobOptions {
             ("--fresh", self.fresh),
             ("--no-auto", self.no_auto),
             ("--no-upload", self.no_upload),
+            ("--open-mode=append", self.files.open_mode == Some(output::OpenMode::Append)),
         ];
 
         let mut words = Vec::new();

@@ -327,10 +327,7 @@ fn check_values(config: &Config) -> Result<()> {
     }
     user_limits::check(&config.gpus_per_user)?;
     config.listen.iter().try_for_each(|address| multiaddress("--listen", address).map(drop))?;
-    // A name may be unknown only for a moment, as at boot. That must not stop the daemon.
-    for peer in config.peers.iter().filter(|peer| !network::is_host_name(peer)) {
-        network::peer_addresses(peer)?;
-    }
+    config.peers.iter().try_for_each(|peer| network::peer_address(peer).map(drop))?;
     gpus::simulated(&config.gpus).map(drop)
 }
 

@@ -38,7 +38,8 @@ pub(crate) fn keeper_main(arguments: &[OsString]) -> ExitCode {
 
     let served = serve();
     end_processes(&root);
-    let removed = remove_folder(&root);
+    // A process that the keeper has not started may still change files while it ends.
+    let removed = remove_folder(&root).or_else(|_| remove_folder(&root));
     remove_dead_links(Path::new(SHORT_PATHS), &root);
 
     let Err(error) = served.and(removed) else { return ExitCode::SUCCESS };

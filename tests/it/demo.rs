@@ -39,7 +39,8 @@ async fn the_tour_works_beside_a_real_mesh() {
     let (place, real) = (place(), mesh(&[("real", "sim:1xT4-16G")]).await);
     let tour = "gpuvine gpus; gpuvine run -- nvidia-smi -L; gpuvine wait -q too-big || true
                 gpuvine why too-big; gpuvine top; ls examples/finetune
-                echo x | gpuvine secret set TOKEN; gpuvine start --new || exit 7";
+                echo x | gpuvine secret set TOKEN; gpuvine slurm install --hide-slurm
+                test $(stat -c %a $GPUVINE_DEMO/web.log) = 600; gpuvine start --new || exit 7";
     let mut command = demo(place.path(), tour);
     let output = call(command.env("GPUVINE_DIR", &real.nodes[0].dir), b"").await.unwrap();
     let printed = text(&[&output.stdout[..], &output.stderr].concat());

@@ -1,5 +1,7 @@
 //! A failed job explains itself, and `wait` returns in time.
 
+use rustix::process::Signal;
+
 use crate::support::desk::Desk;
 use crate::support::{gpuvine, text};
 
@@ -36,6 +38,12 @@ async fn an_array_shows_the_error_of_its_failed_element() {
     for command in ["fails gpuvine wait sweep", "gpuvine why sweep"] {
         desk.prints(command, &[&element, "ValueError: seed 7"]).await;
     }
+
+    // The failed elements have more ranges than `--array` accepts.
+    let scattered = "n=$SLURM_ARRAY_TASK_ID; echo KeyError: $n >&2; [ $((n % 3)) = 2 ]";
+    let script =
+        format!("submit -J many --array 0-299 sh -c '{scattered}'; fails gpuvine wait many");
+    desk.prints(&script, &["element 0: KeyError: 0"]).await;
 }
 
 #[deadline::test]
@@ -69,6 +77,9 @@ async fn wait_returns_after_its_timeout_or_with_the_first_job() {
     assert!(printed.contains("code 3") && !printed.contains(long.trim()), "{printed}");
     desk.prints("fails gpuvine wait --any a lnog", &["no job `lnog`"]).await;
     assert!(!desk.mesh.nodes[1].client().find("long").await.unwrap().1.state.is_ended());
+
+    desk.mesh.nodes[1].signal(Signal::STOP).unwrap();
+    desk.prints(timed_out, &["code 75"]).await;
 }
 
 #[deadline::test]

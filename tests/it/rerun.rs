@@ -226,12 +226,16 @@ async fn an_option_is_dropped_wherever_it_came_from() {
 async fn a_job_of_another_machine_is_repeated_only_after_a_yes() {
     let desk = Desk::new(&[("step.sh", "mkdir -p runs; echo $V >runs/v; exit 3\n")]).await;
     desk.run("fails gpuvine run -J a -e V=1 --out runs -- sh step.sh").await;
-    let other = "export XDG_STATE_HOME=$PWD/../other V=2; rm -rf runs;";
+    let other = "export XDG_STATE_HOME=$PWD/../other V=secret; rm -rf runs;";
+    desk.prints(&format!("{other} fails gpuvine rerun --yes a"), &["add -e V=VALUE"]).await;
     let asked = ["no record of it", "sh step.sh", "add --yes"];
-    desk.prints(&format!("{other} fails gpuvine rerun a"), &asked).await;
+    desk.prints(&format!("{other} fails gpuvine rerun a -e V=2"), &asked).await;
+    // A rerun that submits nothing does not bind the job to its directory.
+    desk.run(&format!("{other} mkdir ../wrong; cd ../wrong; gpuvine rerun -y a -e V --explain"))
+        .await;
     assert_eq!(desk.states("a").await, "failed");
 
-    let again = format!("{other} fails gpuvine rerun --yes a; echo got $(cat runs/v)");
+    let again = format!("{other} fails gpuvine rerun --yes a -e V=2; echo got $(cat runs/v)");
     desk.prints(&again, &["got 2"]).await;
     assert_eq!(desk.states("a").await, "failed failed");
 }

@@ -356,7 +356,9 @@ async fn a_held_job_is_released_and_its_processes_are_listed() {
     tmux.types("/held\r");
     tmux.sees(&["QUEUE 1", "l log"]).await;
     tmux.presses("Enter");
-    tmux.types("Hp");
+    tmux.types("pH");
+    tmux.sees(&["[y/N]"]).await;
+    tmux.types("y");
     is_in_state(&mesh.nodes[0], "held", JobStatus::Running).await;
     tmux.sees_line(&["tail ", "%", "iB"]).await;
     mesh.stop().await.unwrap();

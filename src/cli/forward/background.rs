@@ -8,7 +8,7 @@ use std::process::Stdio;
 
 use futures::future::select_all;
 
-use super::stop::Switch;
+use super::stop::StopPipe;
 use super::{Forwarded, Ports, listen, pass_on};
 use crate::api::Code;
 use crate::api::client::{Client, FOLLOW_AGAIN, FOLLOWED_FOR};
@@ -64,12 +64,12 @@ pub(super) async fn serve(
             pass_on(&listeners, (client, job), &connect, ended(job, globals, client)).await
         }));
     }
-    let mut switch = Switch::create(job);
+    let mut stop_pipe = StopPipe::create(job);
     printer.line(&serde_json::to_string(&all).map_err(std::io::Error::other)?)?;
     tokio::select! {
         // The command line has at least one port.
         (exit, ..) = select_all(served) => exit,
-        () = switch.pressed() => Ok(Exit::Done),
+        () = stop_pipe.requested() => Ok(Exit::Done),
     }
 }
 

@@ -26,9 +26,9 @@ use crate::model::time::Duration;
 const CLOSED_WITHIN: Duration = Duration::from_secs(10);
 
 /// The pipe of this process. `None` if the user's state directory is read-only.
-pub(super) struct Switch(Option<(PathBuf, Receiver)>);
+pub(super) struct StopPipe(Option<(PathBuf, Receiver)>);
 
-impl Switch {
+impl StopPipe {
     pub(super) fn create(job: &str) -> Self {
         let create = || {
             let folder = folder()?;
@@ -43,7 +43,7 @@ impl Switch {
     }
 
     /// Waits until the user asks this process to end.
-    pub(super) async fn pressed(&mut self) {
+    pub(super) async fn requested(&mut self) {
         if let Some((_, pipe)) = &mut self.0
             && pipe.read_u8().await.is_ok()
         {
@@ -53,20 +53,28 @@ impl Switch {
     }
 }
 
-impl Drop for Switch {
+impl Drop for StopPipe {
     fn drop(&mut self) {
         self.0.iter().for_each(|(path, _)| best_effort::remove_file(path));
     }
 }
 
+/// The pipes of a job and of its elements.
+fn pipes(job: &str) -> Vec<PathBuf> {
+    let entries = folder().and_then(fs::read_dir).into_iter().flatten().flatten();
+    let start = format!("{job}.");
+    let of_job = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&start));
+    of_job.map(|entry| entry.path()).collect()
+}
+
+pub(super) fn has_any(job: &str) -> bool {
+    !pipes(job).is_empty()
+}
+
 /// Ends the processes that forward ports of a job or of its elements.
 pub(super) async fn all(job: &str, printer: &Printer) -> Result<Exit, Failure> {
     let mut stopped = 0;
-    for entry in fs::read_dir(folder()?).into_iter().flatten().flatten() {
-        if !entry.file_name().to_string_lossy().starts_with(&format!("{job}.")) {
-            continue;
-        }
-        let path = entry.path();
+    for path in pipes(job) {
         if open(&path).and_then(|mut pipe| pipe.write_all(b"x")).is_ok() {
             let hangs = |_| Code::NotStopped.error("the process that forwards them does not end");
             timeout(CLOSED_WITHIN, reader_gone(&path)).await.map_err(hangs)?;

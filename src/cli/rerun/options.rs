@@ -48,8 +48,8 @@ fn field_of_option(typed: &str) -> Result<String, String> {
     let run = <run::Args as clap::Args>::augment_args(clap::Command::new("run"));
     let mut options = run.get_arguments();
     match options.find(|option| option.get_long() == Some(name)) {
-        Some(_) if ["array", "file"].contains(&name) => {
-            Err(format!("a rerun needs its --{name}; submit a new job with `gpuvine run`"))
+        Some(_) if ["array", "detach", "file"].contains(&name) => {
+            Err(format!("a rerun keeps its --{name}; submit a new job with `gpuvine run`"))
         }
         Some(option) => Ok(option.get_id().to_string()),
         None => Err(format!("`gpuvine run` has no option --{name}")),

@@ -55,8 +55,7 @@ impl Rerun<'_> {
             (typed.view.quiet, typed.job.begin) = (true, earlier.begin);
         }
         let (now, explains) = (typed.job.clone(), typed.view.explain);
-        let drops = |field: &str| now.dropped.iter().any(|dropped| dropped == field);
-        let after = match now.after.is_empty() && !drops("after") {
+        let after = match now.after.is_empty() && !now.drops("after") {
             true => self.awaited(old, earlier).await?,
             false => now.after.clone(),
         };
@@ -84,7 +83,7 @@ impl Rerun<'_> {
             options.array = array.clone().or_else(|| options.array.take());
             options.detach |= (old.detached || detach || options.preemptible) && !options.tty
                 || options.array.is_some();
-            if now.notifications.hidden().is_none() && !drops("notify") {
+            if now.notifications.hidden().is_none() && !now.drops("notify") {
                 options.notifications.restore(earlier.notify.as_ref());
             }
             drop_overridden(&mut options.env);
@@ -110,7 +109,7 @@ impl Rerun<'_> {
             job.options.files.open_mode.get_or_insert(OpenMode::Append);
         }
         new.note_variables(job.options.env.iter());
-        if !drops("env") {
+        if !now.drops("env") {
             self.check_variables(old, (earlier, &new), &job, &now.env)?;
         }
         if earlier.has_input && (job.options.detach || !history::has_input()) {
@@ -220,7 +219,7 @@ fn enter(earlier: &Submission, has_job_file: bool) -> Result<Submission, Failure
 }
 
 /// The name in a value of `-e`.
-fn name_of(variable: &OsStr) -> &[u8] {
+pub(super) fn name_of(variable: &OsStr) -> &[u8] {
     variable.as_encoded_bytes().split(|byte| *byte == b'=').next().unwrap_or_default()
 }
 

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Printer;
+use crate::client::DEMO;
 use crate::runtime::SLURM_COMMANDS;
 
 #[derive(Debug, clap::Args)]
@@ -42,9 +43,11 @@ struct Folder {
 
 impl Folder {
     fn path(self) -> Result<PathBuf, Failure> {
-        let usual = || match rustix::process::geteuid().is_root() {
-            true => Some("/usr/local/bin".into()),
-            false => Some(std::env::home_dir()?.join(".local/bin")),
+        let usual = || match std::env::var_os(DEMO) {
+            // The shell of the demo has this folder in its `PATH`.
+            Some(demo) => Some(PathBuf::from(demo).join("bin")),
+            None if rustix::process::geteuid().is_root() => Some("/usr/local/bin".into()),
+            None => Some(std::env::home_dir()?.join(".local/bin")),
         };
         let folder =
             self.to.or_else(usual).ok_or_else(|| Failure::usage("name a directory: --to"))?;

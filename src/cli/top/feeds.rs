@@ -139,7 +139,11 @@ impl Feed {
                 sleep(SAMPLED_EVERY).await;
             },
             Subject::Diagnosis(id, _) => {
-                let diagnosis = Diagnosis::look_up(&id, &client).await;
+                let mut diagnosis = Diagnosis::look_up(&id, &client).await;
+                if diagnosis.last_error.is_none() {
+                    // The node of the job may not have answered in time.
+                    diagnosis = Diagnosis::look_up(&id, &client).await;
+                }
                 self.send(Update::Diagnosis(id, diagnosis)).await;
             }
             Subject::Request(id, request) => {

@@ -93,15 +93,19 @@ fn on_page_key(state: &mut State, key: Key) -> Option<Action> {
             state.tell(Err("select a job first".into()))
         }
         (Key::Char('s'), Some(job)) => return Some(Action::Shell(job)),
-        (Key::Char('c'), Some(job)) => state.mode = Mode::Confirm(Request::Cancel, job),
-        (Key::Char('H'), Some(job)) => ask(state, Request::HoldOrRelease, job),
-        (Key::Char('r'), Some(mut job)) => {
+        (Key::Char(letter @ ('c' | 'H' | 'r')), Some(mut job)) => {
+            let request = match letter {
+                'c' => Request::Cancel,
+                'H' => Request::HoldOrRelease,
+                _ => Request::Rerun,
+            };
+            // Only a whole array can be held.
             if let Page::Job(detail) = &state.page
-                && let Some(index) = detail.selected_element()
+                && let Some(index) = detail.selected_element().filter(|_| letter != 'H')
             {
                 job.id = format!("{}.{index}", job.id);
             }
-            state.mode = Mode::Confirm(Request::Rerun, job);
+            state.mode = Mode::Confirm(request, job);
         }
         (_, job) => match &mut state.page {
             Page::Overview => return on_overview_key(state, key, job),

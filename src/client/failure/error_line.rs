@@ -35,8 +35,8 @@ const SIGNS: [&str; 12] = [
     "segmentation fault",
 ];
 
-/// Returns the last exception. Without one, it returns the last line of standard error that sounds
-/// like an error, or else the last line of the output.
+/// Returns the last exception if the output has a traceback. Otherwise it returns the last line
+/// that is an exception or sounds like an error, or else the last line of the output.
 pub(crate) fn find(lines: &[Line]) -> Option<String> {
     let mut latest_first: Vec<(Output, String)> =
         lines.iter().rev().map(|line| (line.output, line.plain().trim().to_owned())).collect();
@@ -53,7 +53,13 @@ pub(crate) fn find(lines: &[Line]) -> Option<String> {
         latest_first.iter().position(|(_, text)| text.contains("ChildFailedError"));
     let before_summary = &latest_first[before_summary.map_or(0, |at| at + 1)..];
 
-    let found = latest_first.iter().find(is_cause);
+    // A program that only prints an exception may have handled it.
+    let is_raised = |text: &str| text.contains("Traceback") || text.contains("ChildFailedError");
+    let has_traceback = latest_first.iter().any(|(_, text)| is_raised(text));
+    let counts =
+        |line: &&(Output, String)| is_cause(line) || !has_traceback && sounds_like_error(line);
+
+    let found = latest_first.iter().find(counts);
     let found = found.or_else(|| latest_first.iter().find(|(_, text)| is_direct(text)));
     let found = found.or_else(|| before_summary.iter().find(sounds_like_error));
     found.or_else(|| latest_first.first()).map(|(_, text)| text.clone())
@@ -110,6 +116,8 @@ mod tests {
             (&format!("[rank0]: ValueError: x\n{of_peer}{torchrun}"), "", "[rank0]: ValueError: x"),
             (torchrun, "", "E0104 api.py:869] failed (exitcode: 1) local_rank: 0"),
             (of_peer, "", of_peer.trim()),
+            ("ValueError: handled\ncp: cannot stat 'a'\n", "", "cp: cannot stat 'a'"),
+            ("Traceback:\nValueError: x\nwandb: failed to sync\n", "", "ValueError: x"),
             ("cp: cannot stat 'a'\n", "Error: 0.12\n", "cp: cannot stat 'a'"),
             ("\r 10%\r 99%", "the config is wrong\n\n", "the config is wrong"),
         ] {

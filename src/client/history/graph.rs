@@ -25,7 +25,13 @@ impl History {
     }
 
     fn load(&mut self, id: String) {
-        let Some(submission) = Submission::read(&id) else { return };
+        if let Some(submission) = Submission::read(&id) {
+            self.insert(id, submission);
+        }
+    }
+
+    /// Adds a submission without saving it.
+    pub(crate) fn insert(&mut self, id: String, submission: Submission) {
         self.reruns.extend(submission.repeats.clone().map(|old| (old, id.clone())));
         self.submissions.insert(id, submission);
     }

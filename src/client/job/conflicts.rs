@@ -204,11 +204,12 @@ impl JobOptions {
     fn give_way_in_gpus(&mut self, later: &Self) {
         let specs = [&later.gpus, &later.shares.gpus_per_task, &later.shares.gpus_in_all];
         let any = |has: fn(&GpuSpec) -> bool| specs.into_iter().flatten().any(has);
-        let drops = |field: &str| later.dropped.iter().any(|dropped| dropped == field);
-        let has_model =
-            later.gpu_model.is_some() || any(|spec| spec.model.is_some()) || drops("gpu_model");
-        let has_memory =
-            later.gpu_mem.is_some() || any(|spec| spec.memory_bytes.is_some()) || drops("gpu_mem");
+        let has_model = later.gpu_model.is_some()
+            || any(|spec| spec.model.is_some())
+            || later.drops("gpu_model");
+        let has_memory = later.gpu_mem.is_some()
+            || any(|spec| spec.memory_bytes.is_some())
+            || later.drops("gpu_mem");
         self.gpu_model.take_if(|_| has_model);
         self.gpu_mem.take_if(|_| has_memory);
         self.gpus.take_if(|_| later.shares.gpus_in_all.is_some());

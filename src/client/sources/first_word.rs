@@ -25,12 +25,16 @@ pub(super) fn check(options: &JobOptions) -> Result<(), Error> {
         return Err(refuse("is one word, and no program has that name")
             .hint(format!("leave out the quotes, or use a shell: {command}")));
     }
+    // A path may exist on the node.
+    let is_elsewhere = options.chdir.is_some() || options.project.is_some() || options.no_upload;
+    if is_elsewhere && word.contains('/') {
+        return Ok(());
+    }
     if is_volume(&word) {
         return Err(refuse("is no program; -v means --verbose here")
             .hint("a job gets your project; add input with --data PATH, results with --out PATH"));
     }
-    let is_elsewhere = options.chdir.is_some() || options.project.is_some() || options.no_upload;
-    if is_image(&word, !rest.is_empty() && !is_elsewhere) {
+    if is_image(&word, !rest.is_empty()) {
         let option = ShellCommand::new("--image").arg(first);
         return Err(refuse("does not exist here")
             .hint(format!("if it is a container image, name it with {option}")));
@@ -48,7 +52,8 @@ pub(super) fn check(options: &JobOptions) -> Result<(), Error> {
 
 /// Whether a word looks like the value of Docker's `-v`: `./data:/data`.
 fn is_volume(word: &str) -> bool {
-    let was_verbose = std::env::args_os().any(|argument| argument == "-v");
+    let mut options = std::env::args_os().take_while(|argument| argument != word);
+    let was_verbose = options.any(|argument| argument == "-v");
     word.contains(":/") && !word.contains("://") || word.contains(':') && was_verbose
 }
 

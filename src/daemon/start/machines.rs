@@ -6,7 +6,7 @@ mod platform;
 use anyhow::{Result, bail};
 
 use super::identity::Identity;
-use super::network::peer_addresses;
+use super::network::peer_address;
 use crate::clock;
 use crate::config::Config;
 use crate::core::mesh::election;
@@ -46,13 +46,8 @@ pub(super) fn node(
         })
     });
     let itself = format!("/p2p/{}", key.id());
-    let mut bootstrap = Vec::new();
-    for peer in &config.peers {
-        match peer_addresses(peer) {
-            Ok(addresses) => bootstrap.extend(addresses),
-            Err(error) => tracing::warn!("{error}"),
-        }
-    }
+    let named = config.peers.iter().map(|peer| peer_address(peer));
+    let mut bootstrap = named.collect::<Result<Vec<_>>>()?;
     bootstrap.extend(remembered);
     bootstrap.retain(|address| !address.ends_with(&itself));
     bootstrap.dedup();

@@ -5,10 +5,10 @@ use crate::config::Config;
 use crate::daemon::mesh::admission::AdmissionPolicy;
 use crate::model::limits::RELAYED_MAX;
 use crate::net;
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, bail};
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
@@ -31,33 +31,27 @@ pub(super) fn network(
     })
 }
 
-/// Whether a value of `--peer` is the name of a host, with or without a port.
-pub(super) fn is_host_name(peer: &str) -> bool {
-    let (host, port) = peer.split_once(':').unwrap_or((peer, "1"));
-    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
-    host.contains(char::is_alphabetic)
-        && host.chars().all(is_allowed)
-        && port.parse::<u16>().is_ok()
-}
-
-/// The multiaddresses of a value of `--peer`, which may also be `HOST[:PORT]`.
-pub(super) fn peer_addresses(peer: &str) -> Result<Vec<String>> {
+/// The multiaddress of a value of `--peer`, which may also be `HOST[:PORT]`. A name is resolved
+/// each time that the address is dialled.
+pub(super) fn peer_address(peer: &str) -> Result<String> {
     if peer.starts_with('/') {
-        return multiaddress("--peer", peer).map(|_| vec![peer.to_owned()]);
+        return multiaddress("--peer", peer).map(|_| peer.to_owned());
     }
 
-    let bare = peer.trim_start_matches('[').trim_end_matches(']');
-    let sockets = if bare.parse::<IpAddr>().is_ok() || !peer.contains(':') {
-        (bare, DEFAULT_PORT).to_socket_addrs()
-    } else {
-        peer.to_socket_addrs()
+    let as_ip = |host: &str| host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
+    let (host, port) = match peer.rsplit_once(':') {
+        Some((host, port)) if as_ip(peer).is_err() => (host, port.parse().ok()),
+        _ => (peer, Some(DEFAULT_PORT)),
     };
-    let sockets = sockets.map_err(|error| {
-        anyhow!("--peer {peer}: {error}; examples: server, 192.0.2.7, 192.0.2.7:{DEFAULT_PORT}")
-    })?;
-    let over_tcp =
-        |socket: SocketAddr| Multiaddr::from(socket.ip()).with(Protocol::Tcp(socket.port()));
-    Ok(sockets.map(over_tcp).map(|address| address.to_string()).collect())
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
+    let is_name = host.contains(char::is_alphabetic) && host.chars().all(is_allowed);
+    let host = as_ip(host).map(Protocol::from).ok().or(is_name.then(|| Protocol::Dns(host.into())));
+    let (Some(host), Some(port)) = (host, port) else {
+        bail!(
+            "--peer {peer}: not an address; examples: server, 192.0.2.7, 192.0.2.7:{DEFAULT_PORT}"
+        );
+    };
+    Ok(Multiaddr::from(host).with(Protocol::Tcp(port)).to_string())
 }
 
 pub(super) fn multiaddress(option: &str, address: &str) -> Result<Multiaddr> {
@@ -75,14 +69,17 @@ mod tests {
         for (peer, expected) in [
             ("192.0.2.7", "/ip4/192.0.2.7/tcp/47600"),
             ("192.0.2.7:9", "/ip4/192.0.2.7/tcp/9"),
+            ("gpu1.lab", "/dns/gpu1.lab/tcp/47600"),
+            ("localhost:9", "/dns/localhost/tcp/9"),
             ("::1", "/ip6/::1/tcp/47600"),
             ("[::1]", "/ip6/::1/tcp/47600"),
             ("[::1]:9", "/ip6/::1/tcp/9"),
             ("/ip4/192.0.2.7/udp/9/quic-v1", "/ip4/192.0.2.7/udp/9/quic-v1"),
         ] {
-            assert_eq!(peer_addresses(peer).unwrap(), [expected]);
+            assert_eq!(peer_address(peer).unwrap(), expected);
         }
-        assert!(peer_addresses("localhost:9").unwrap().contains(&"/ip4/127.0.0.1/tcp/9".into()));
-        assert!(["192.0.2.7:x", "/ip4/x"].iter().all(|peer| peer_addresses(peer).is_err()));
+        for peer in ["192.0.2.7:x", "192.0.2", "/ip4/x", "ada@server", ""] {
+            assert!(peer_address(peer).is_err(), "{peer}");
+        }
     }
 }

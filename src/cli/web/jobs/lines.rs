@@ -30,6 +30,7 @@ const FOUND_MAX: usize = 1_000;
 /// How many bytes at the start of each stream are searched for links, and most links of a job.
 const LINKS_WITHIN_BYTES: usize = 256 * 1024;
 const LINKS_MAX: usize = 5;
+const LINK_BYTES_MAX: usize = 2_048;
 
 /// Parts of the addresses at which experiment trackers show a run.
 const TRACKERS: [(&str, &str); 6] = [
@@ -145,10 +146,12 @@ pub(super) async fn links(
 }
 
 fn add_links(output: &str, links: &mut Vec<String>) {
-    for (start, _) in output.match_indices("http") {
-        let is_outside = |letter: char| !letter.is_ascii_graphic() || "\"'<>".contains(letter);
-        let Some((word, _)) = output[start..].split_once(is_outside) else { continue };
-        let link = word.trim_end_matches(['.', ',', ')']);
+    let is_outside = |letter: char| !letter.is_ascii_graphic() || "\"'<>".contains(letter);
+    // The last word may be incomplete.
+    let words = output.rsplit_once(is_outside).map_or("", |(whole, _)| whole).split(is_outside);
+    for word in words.filter(|word| word.len() <= LINK_BYTES_MAX) {
+        let Some(start) = word.find("http") else { continue };
+        let link = word[start..].trim_end_matches(['.', ',', ')']);
 
         let is_address = link.starts_with("https://") || link.starts_with("http://");
         let is_run = TRACKERS.iter().any(|(site, run)| link.contains(site) && link.contains(run));

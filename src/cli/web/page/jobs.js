@@ -80,7 +80,9 @@ function errorLines(signal) {
   const lines = new Map();
   let loading = Promise.resolve();
   const load = async (/** @type {string} */ id) => {
-    lines.set(id, await api(jobPath(id, "error"), { signal }).catch(() => null));
+    const ask = () => api(jobPath(id, "error"), { signal }).catch(() => null);
+    // The node of the job may not answer in time at first.
+    lines.set(id, (await ask()) ?? (await ask()));
     notify();
   };
   return (/** @type {Job} */ job) => {
