@@ -66,6 +66,10 @@ pub(super) fn hints(
             _ => {}
         }
     }
+    if !similar.is_empty() {
+        // The usage line has the suggested option, too.
+        error.remove(ContextKind::Usage);
+    }
     if !hints.is_empty() {
         return hints;
     }

@@ -140,7 +140,10 @@ async fn own_files(text: &str, pull: &mut Pull<'_>) -> Result<bool, Failure> {
     let Some((node, job, first)) = tasks.first().copied() else {
         let error = Code::NoFiles.error(format!("no node has files that job {text} has left"));
         return Err(Failure::from(error)
-            .hint("`gpuvine ls` lists those of a running job, or says why they are gone"));
+            .hint(format!(
+                "`gpuvine ls {text}` lists those of a running job, or says why they are gone"
+            ))
+            .hint(format!("for its output: gpuvine logs {text}")));
     };
     if !first.is_batch && first.wanted.is_some() && !pull.wants_all {
         tasks.retain(|(.., task)| attempt_of(task) == attempt_of(first));

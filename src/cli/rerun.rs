@@ -94,8 +94,9 @@ pub(super) async fn run(
     let (job, element) = find_named(&named, client).await?;
     let mut of_home = None;
     if Submission::read(&job.id).is_none() && History::read().latest(&job.id) == job.id {
-        let record = elsewhere::record(&job, &typed.job, yes, client, printer).await?;
-        of_home = Some(record.ok_or_else(|| without_record(&job, &named))?);
+        let record = elsewhere::record(&job, &typed.job, yes, client, printer).await;
+        let record = record.and_then(|record| record.ok_or_else(|| not_submitted_here(&job)));
+        of_home = Some(record.map_err(|refusal| with_earlier_job(refusal, &named))?);
     }
     let named = job;
     let elements = match (all, typed.job.array.clone(), element) {
@@ -206,10 +207,9 @@ async fn latest(
     Ok(notice.during(what, wait::ended(client, id)).await?)
 }
 
-/// The refusal of the job that the user has `named`, if it has no submission.
-fn without_record(job: &JobView, named: &str) -> Failure {
-    let refusal = not_submitted_here(job);
-    // A rerun that was killed during its submission leaves a cancelled job with the name.
+/// A rerun that was killed during its submission leaves a cancelled job without a record. That job
+/// hides the earlier one with its name.
+fn with_earlier_job(refusal: Failure, named: &str) -> Failure {
     match History::read().last_with_name(named) {
         Some(id) => refusal.hint(format!("for the earlier job with that name: gpuvine rerun {id}")),
         None => refusal,

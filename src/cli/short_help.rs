@@ -12,6 +12,7 @@ use super::args::words;
 use super::exit::Exit;
 
 const COLUMNS: usize = 80;
+const LINES: usize = 24;
 
 /// The commands that a new user needs first.
 const COMMANDS: &str = "demo start invite run submit jobs logs why cancel gpus top web doctor";
@@ -105,7 +106,9 @@ pub(super) fn text(command: &Command, line: &str) -> StyledStr {
 
     let after = command.get_after_help().map(ToString::to_string).unwrap_or_default();
     let examples = after.lines().skip(1).take_while(|line| line.starts_with(' '));
-    let examples: Vec<&str> = examples.filter(|line| line.len() <= COLUMNS).take(2).collect();
+    // Four more lines surround the examples, and the prompt needs one.
+    let room = LINES.saturating_sub(text.to_string().lines().count() + 5).min(2);
+    let examples: Vec<&str> = examples.filter(|line| line.len() <= COLUMNS).take(room).collect();
     if !examples.is_empty() {
         let _ = writeln!(text, "\n{header}Example:{header:#}\n{}", examples.join("\n"));
     }

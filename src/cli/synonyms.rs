@@ -84,6 +84,9 @@ const LISTS: &[(&str, &str, &str)] = &[
     ("events", "list events", "events"),
 ];
 
+const PACKAGES: &str =
+    "list packages in requirements.txt or pyproject.toml, and `gpuvine run` installs them";
+
 /// The commands that submit a job.
 const SUBMITTING: &str = "run submit rerun shell serve";
 
@@ -103,7 +106,12 @@ const OPTIONS: &[(&str, &str, &str)] = &[
         "leave it out: a container gets its GPUs and the network of its node",
     ),
     (SUBMITTING, "--publish --expose --ports", "to reach a port of the job, use --port PORT"),
-    (SUBMITTING, "-m --memory --ram", "for RAM, use --mem SIZE; for GPU memory, --gpu-mem SIZE"),
+    (
+        SUBMITTING,
+        "-m",
+        "for a Python module, use `gpuvine run python -m MODULE`; for RAM, use --mem SIZE",
+    ),
+    (SUBMITTING, "--memory --ram", "for RAM, use --mem SIZE; for GPU memory, --gpu-mem SIZE"),
     (SUBMITTING, "--vram --gpu-memory", "for GPU memory, use --gpu-mem SIZE"),
     (
         SUBMITTING,
@@ -129,14 +137,20 @@ const OPTIONS: &[(&str, &str, &str)] = &[
     ),
     (
         SUBMITTING,
-        "-r --requirements --pip --conda --venv --python --with",
-        "the packages of the project are installed by default; --deps FILE names another list",
+        "-r --requirements",
+        "a requirements.txt is installed by default; --deps FILE names another list",
+    ),
+    (SUBMITTING, "--pip --with --packages", PACKAGES),
+    (
+        SUBMITTING,
+        "--conda --venv --python",
+        "activate the environment and add --auto, or name its file with --deps environment.yml",
     ),
     (SUBMITTING, "--docker --container", "to run the command in a container, use --image IMAGE"),
     (
         SUBMITTING,
         "--env-file",
-        "set each variable with -e NAME, or keep it with `gpuvine secret set NAME`",
+        "set each variable with -e NAME=VALUE, or keep it with `gpuvine secret set NAME`",
     ),
     (
         SUBMITTING,
@@ -219,6 +233,11 @@ pub(super) fn option_hint(command: &str, option: &str) -> Option<&'static str> {
 pub(super) fn hints(words: &[&str]) -> Vec<String> {
     let (table, word) = match words {
         ["help", rest @ ..] => return hints(rest),
+        ["pip" | "pip3", ..]
+        | ["conda" | "uv", "add" | "install" | "pip", ..]
+        | ["install", _, ..] => {
+            return vec![PACKAGES.into()];
+        }
         ["serve" | "service" | "services", word, ..] => (OF_SERVICES, word),
         // Other tools put a noun before the verb, as in `sky jobs cancel`.
         ["job" | "jobs", verb @ ("cancel" | "logs" | "run" | "show" | "submit" | "wait"), ..] => {

@@ -113,7 +113,7 @@ async fn element(
         let read = timeout(READ_WITHIN, Box::pin(last_lines(&job.id, count, client))).await;
         if let Ok(Ok((_, lines))) = read {
             last_line = match has_failed {
-                true => error_line::find(&lines),
+                true => error_line::find(&lines).map(|error| error.to_string()),
                 false => lines.iter().rev().map(Line::plain).find(|line| !line.is_empty()),
             };
         }

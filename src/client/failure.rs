@@ -17,6 +17,10 @@ use crate::model::time::Duration;
 /// How many lines of each stream are read. torchrun prints a long summary after the error.
 pub(crate) const LINES: u64 = 150;
 
+/// The exit codes of a task that a time limit, SIGKILL or SIGTERM has ended. Its output cannot
+/// name that cause.
+const STOPPED: [i32; 3] = [124, 137, 143];
+
 /// How long an explanation may wait for other nodes.
 const READ_WITHIN: Duration = Duration::from_secs(2);
 
@@ -41,15 +45,19 @@ impl Diagnosis {
         let read = timeout(READ_WITHIN, Box::pin(last_lines(&task, LINES, client))).await;
         let Ok(Ok((task, lines))) = read else { return Self::default() };
 
-        let last_error = error_line::find(&lines);
-        let hint = if last_error.as_deref().is_some_and(gpu_memory::has_run_out) {
+        let was_stopped = task.exit_code.is_some_and(|code| STOPPED.contains(&code));
+        let last_error = error_line::find(&lines).filter(|_| !was_stopped);
+        let is_out_of_memory = last_error.as_ref().is_some_and(|error| {
+            gpu_memory::has_run_out(error.later.as_ref().unwrap_or(&error.line))
+        });
+        let hint = if is_out_of_memory && job.gpus_needed > 0 {
             Some(gpu_memory::hint(job, &task, client).await)
         } else {
             let output: Vec<String> = lines.iter().map(Line::plain).collect();
             differences::hint(job, &output.join("\n"))
         };
         let last_error_of = part.filter(|_| last_error.is_some());
-        Self { last_error: last_error.map(error_line::shortened), last_error_of, hint }
+        Self { last_error: last_error.map(|error| error.to_string()), last_error_of, hint }
     }
 
     /// The same, but without a known cause the hint says how to repeat the job.
@@ -86,7 +94,7 @@ pub(crate) fn has_failed_task(job: &JobView) -> bool {
 }
 
 /// The id of the task whose output explains the failure, and its index or rank if it has one.
-fn failed_task(job: &JobView) -> Option<(String, Option<u32>)> {
+pub(crate) fn failed_task(job: &JobView) -> Option<(String, Option<u32>)> {
     let part = match (&job.array, &job.gang) {
         // The state of a service explains the failures of its replicas.
         _ if job.details.service.is_some() => return None,

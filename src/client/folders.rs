@@ -29,13 +29,14 @@ pub(crate) fn user_folder(variable: &str, in_home: &str) -> Option<PathBuf> {
 /// The sandbox of a coding agent has a read-only home directory.
 pub(super) fn or_temporary(usual: PathBuf) -> PathBuf {
     let elsewhere = || Some(own_temporary_folder()?.join(usual.file_name()?));
-    if can_create_in(&usual) { usual } else { elsewhere().unwrap_or(usual) }
+    if is_read_only(&usual) { elsewhere().unwrap_or(usual) } else { usual }
 }
 
-/// Whether the user can write to a folder, or can create it.
-fn can_create_in(folder: &Path) -> bool {
+/// Whether the user may neither write to a folder nor create it.
+fn is_read_only(folder: &Path) -> bool {
     let mut answers = folder.ancestors().map(|folder| access(folder, Access::WRITE_OK));
-    answers.find(|answer| *answer != Err(Errno::NOENT)) == Some(Ok(()))
+    let nearest = answers.find(|answer| *answer != Err(Errno::NOENT));
+    matches!(nearest, Some(Err(Errno::ROFS | Errno::ACCESS)))
 }
 
 /// A folder in the temporary directory. `None` if another account could have put files into it.

@@ -154,7 +154,7 @@ fn while_drained(command: &str, machine: &Machine) -> Vec<String> {
     let gpuvine = machine.gpuvine();
     match machine.daemon {
         Some(_) => {
-            let drain = format!("{gpuvine} drain    # repeat it until no job runs here");
+            let drain = format!("{gpuvine} drain --wait");
             vec![drain, command.to_owned(), format!("{gpuvine} undrain")]
         }
         None => vec![command.to_owned()],

@@ -32,7 +32,10 @@ impl FromStr for GpuSpec {
 
     fn from_str(text: &str) -> Result<Self, GpuSpecError> {
         let wrong = |why: &str| Err(GpuSpecError(why.into()));
-        if text.contains(',') {
+        if text.contains(',') && text.split(',').all(|index| index.parse::<u32>().is_ok()) {
+            let count = text.split(',').count();
+            return wrong(&format!("gpuvine chooses the GPUs, so name only their number: {count}"));
+        } else if text.contains(',') {
             return wrong(&format!("a job gets GPUs of one kind; {EXAMPLES}"));
         }
         let mut spec = Self { count: 1, ..Self::default() };
@@ -81,6 +84,9 @@ impl FromStr for GpuSpec {
                     part.split_once('-').filter(|(from, to)| is_number(from) && is_number(to));
                 let instead = match range {
                     Some((from, to)) => format!("for a range, write {from}..{to}"),
+                    None if part.starts_with("0.") => {
+                        "for a part of a GPU, use --share with --gpu-mem".into()
+                    }
                     None => EXAMPLES.into(),
                 };
                 return wrong(&format!("`{part}` is not a number of GPUs; {instead}"));
@@ -163,6 +169,11 @@ mod tests {
             ("4-8", "`4-8` is not a number of GPUs; for a range, write 4..8"),
             ("a100:8..2", "character 6: the range must go from low to high: 2..8"),
             ("0..2", "a range starts with at least one GPU: 1..2"),
+            ("0,1", "gpuvine chooses the GPUs, so name only their number: 2"),
+            (
+                "0.5",
+                "`0.5` is not a number of GPUs; for a part of a GPU, use --share with --gpu-mem",
+            ),
             ("99999999999", "99999999999 is too large"),
             ("mps:2", "character 1: to share GPUs, use --share with --gpu-mem"),
         ] {
@@ -171,7 +182,7 @@ mod tests {
         for (text, why) in [
             ("", "a number, a model or a size is missing"),
             ("a100:", "character 6: a number, a model or a size is missing"),
-            ("a100:0.5", "character 6: `0.5` is not a number of GPUs"),
+            ("a100:1.5", "character 6: `1.5` is not a number of GPUs"),
             ("2..8:a100", "character 1: `2..8` is not a number of GPUs"),
             ("2..", "`2..` is not a number of GPUs"),
             ("40GB..80GB", "`40GB..80GB` is not a number of GPUs"),

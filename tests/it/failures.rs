@@ -9,8 +9,7 @@ const OUT_OF_MEMORY: &str = "torch.OutOfMemoryError: CUDA out of memory. Tried t
 
 #[deadline::test]
 async fn the_last_error_is_shown_to_the_owner_and_to_nobody_else() {
-    let script =
-        "echo step 1; printf 'Traceback:\\n\\033[31mKeyError\\033[0m: lr\\nbye\\n' >&2; exit 1";
+    let script = "echo step 1; printf 'Traceback:\\n\\033[31mKeyError\\033[0m: lr\\nwandb: bye\\n' >&2; exit 1";
     let nodes =
         [("alpha", "admin", "sim:1xA100-80G"), ("laptop", "ada", "none"), ("desk", "bob", "cpu")];
     let desk = Desk::with_nodes(&nodes, &[("step.sh", script)]).await;
@@ -33,10 +32,9 @@ async fn the_last_error_is_shown_to_the_owner_and_to_nobody_else() {
 async fn an_array_shows_the_error_of_its_failed_element() {
     let script = "[ $SLURM_ARRAY_TASK_ID != 7 ] || { echo ValueError: seed 7 >&2; exit 1; }";
     let desk = Desk::new(&[("step.sh", script)]).await;
-    let id = desk.run("submit -J sweep --array 0-11 sh step.sh").await;
-    let element = format!("{}.7", id.trim());
+    desk.run("submit -J sweep --array 0-11 sh step.sh").await;
     for command in ["fails gpuvine wait sweep", "gpuvine why sweep"] {
-        desk.prints(command, &[&element, "ValueError: seed 7"]).await;
+        desk.prints(command, &["element 7: ValueError: seed 7"]).await;
     }
 
     // The failed elements have more ranges than `--array` accepts.
@@ -63,6 +61,18 @@ async fn the_hint_after_out_of_memory_is_a_command_that_gets_a_larger_gpu() {
 
     let largest = format!("submit -J b --gpus a100:1 sh -c 'echo {OUT_OF_MEMORY} >&2; exit 1'");
     desk.prints(&format!("{largest}; fails gpuvine wait b"), &["no larger GPU"]).await;
+
+    let excluded = desk.run("submit -J c --exclude alpha sh step.sh; fails gpuvine wait c").await;
+    let (_, command) = excluded.split_once("to ask for one: ").unwrap();
+    desk.prints(command.lines().next().unwrap(), &["GPU 0: simulated A100"]).await;
+
+    // These jobs have handled the error, or have no GPU.
+    for (options, end) in [("", "echo NaN >&2; exit 1"), ("-t 1s", "sleep 600"), ("-G 0", "exit 1")]
+    {
+        let job = format!("$(submit {options} sh -c 'echo {OUT_OF_MEMORY} >&2; {end}')");
+        let told = desk.run(&format!("fails gpuvine wait {job}")).await;
+        assert!(!told.contains("GPU memory"), "{told}");
+    }
 }
 
 #[deadline::test]

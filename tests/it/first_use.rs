@@ -1,7 +1,12 @@
 //! What new users type gets them to their first job, or to the right command.
 
+use std::io::Read as _;
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+
 use crate::brevity::without_daemon;
 use crate::support::desk::Desk;
+use crate::support::{call, program, skipped, text};
 
 /// The commands that a long help lists.
 fn commands_in(help: &str) -> Vec<&str> {
@@ -36,11 +41,24 @@ async fn a_mistake_gets_a_true_hint_or_none() {
         ("ls", "`gpuvine jobs`", "similar"),
         ("ssh server", "shell --node NODE", "similar"),
         ("banana", "banana", "similar"),
-        ("run true", "start --new", "similar"),
+        ("pip install torch", "requirements.txt", "similar"),
+        ("run -m torch.distributed.run", "python -m MODULE", "similar"),
     ] {
         let (exit, told) = without_daemon(line).await;
         assert!(exit != 0 && told.contains(wanted) && !told.contains(wrong), "{line}: {told}");
     }
+}
+
+#[deadline::test]
+async fn before_any_setup_the_hint_names_a_command_that_works() {
+    let home = tempfile::tempdir().unwrap();
+    let mut run = tokio::process::Command::new(program().path);
+    run.env_clear().env("HOME", home.path()).args(["run", "true"]).current_dir(home.path());
+    if Path::new("/var/lib/gpuvine").exists() {
+        return skipped("a machine before its setup: this machine has a daemon for all users");
+    }
+    let told = text(&call(&mut run, b"").await.unwrap().stderr);
+    assert!(told.contains("`gpuvine start --new`") && told.contains("gpuvine demo"), "{told}");
 }
 
 #[deadline::test]
@@ -51,9 +69,11 @@ async fn a_command_in_the_style_of_another_tool_names_our_option() {
         ("run pytorch/pytorch:latest python", "--image pytorch/pytorch:latest"),
         ("run -v ./data:/data python", "--data PATH"),
         ("run task.yaml", "name the command and its GPUs"),
+        ("run —gpus 1 true", "type --gpus"),
+        ("run -w /tmp true", "--chdir"),
         ("logs", "you have no jobs yet"),
         ("logs job/train", "without `job/`"),
-        ("shell alpha", "terminal"),
+        ("shell alpha", "--node alpha"),
         ("show alpha", "alpha is a node"),
         ("run --data s3://b/x true", "rclone sync"),
         ("run --out s3://b/x true", "rclone copy"),
@@ -66,7 +86,8 @@ async fn a_command_in_the_style_of_another_tool_names_our_option() {
     desk.prints("fails gpuvine run alpha hostname", &["use --node alpha"]).await;
     desk.prints("gpuvine run echo --gpus 2", &["goes to the program", "--gpus 2\n"]).await;
     desk.prints("gpuvine logs", &["your latest job", "--gpus 2\n"]).await;
-    desk.prints("gpuvine jobs -u ada; gpuvine top nodes", &["echo", "4 of 4 GPUs"]).await;
+    desk.prints("gpuvine jobs -u ada; gpuvine top nodes", &["echo", "of 4 GPUs"]).await;
+    desk.prints("submit -H -J llama true; fails gpuvine logs lama", &["is `llama`"]).await;
     assert!(!desk.run("gpuvine jobs -u admin").await.contains("echo"));
 }
 
@@ -84,19 +105,22 @@ async fn simulated_gpus_are_called_simulated() {
     for command in ["gpus", "top", "show a"] {
         desk.prints(&format!("gpuvine {command}"), &["simulated"]).await;
     }
-    let doctor = crate::support::gpuvine(&desk.mesh.nodes[0], &["doctor"], b"").await;
-    assert!(crate::support::text(&doctor.stdout).contains("simulated"));
+    let doctor = "GPUVINE_DIR=$PWD/../new; mkdir ../new
+                  echo 'gpus = \"sim:2xA100-80G\"' >../new/config.toml; gpuvine doctor || true";
+    desk.prints(doctor, &["2 GPUs, such as simulated A100"]).await;
 }
 
 #[deadline::test]
 async fn a_forwarding_in_the_background_is_stopped_by_its_job() {
     let desk = Desk::new(&[]).await;
     desk.run("submit -J a sleep 600; until gpuvine why a | grep -q ^running; do :; done").await;
-    let forwarded = desk.run("gpuvine forward -d a 0:8888").await;
-    let (_, rest) = forwarded.split_once("localhost:").unwrap();
-    let port: u16 = rest.split(|it: char| !it.is_ascii_digit()).next().unwrap().parse().unwrap();
-    assert!(std::net::TcpStream::connect(("127.0.0.1", port)).is_ok());
+    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    // If the port is taken meanwhile, `forward` chooses another one.
+    let link = desk.run(&format!("gpuvine forward -d a {port} 2>/dev/null")).await;
+    let port: u16 = link.trim().strip_prefix("http://localhost:").unwrap().parse().unwrap();
+    let mut connection = TcpStream::connect(("127.0.0.1", port)).unwrap();
 
     desk.prints("gpuvine forward --stop a", &["closed the forwarded ports"]).await;
+    assert_eq!(connection.read(&mut [0]).unwrap_or(0), 0);
     desk.prints("fails gpuvine forward --stop a", &["no port of job"]).await;
 }

@@ -186,7 +186,8 @@ async fn gpus_and_the_queue_are_shown_at_every_size_and_can_be_filtered() {
 
     tmux.types("/t4 FREE\r");
     let is_filtered = |screen: &str| !screen.contains("alpha") && !screen.contains("llama");
-    tmux.until("only beta", |screen| screen.contains("2× T4") && is_filtered(screen)).await;
+    tmux.until("only beta", |screen| screen.contains("2× simulated T4") && is_filtered(screen))
+        .await;
     tmux.presses("Escape");
     tmux.sees(&["llama", "patient"]).await;
     tmux.types("v");
@@ -333,14 +334,16 @@ async fn a_failed_element_is_found_read_and_repeated() {
     let script = "[ $SLURM_ARRAY_TASK_ID = 0 ] || { echo KeyError: $((6 * 7)) >&2; exit 1; }";
     submit(alpha, "sweep", &["--array", "0-1"], script).await;
     is_in_state(alpha, "sweep", JobStatus::Failed).await;
-    let Some(tmux) = Tmux::open(&mesh, "").await else { return };
+    let history = format!("XDG_STATE_HOME={}", alpha.dir.with_extension("user").display());
+    let Some(tmux) = Tmux::open(&mesh, &history).await else { return };
     tmux.sees_line(&["sweep", "KeyError: 42"]).await;
     tmux.types("/sweep\r");
     tmux.sees(&["▌sweep"]).await;
     tmux.presses("Enter");
+    tmux.sees(&["LOG of element 1"]).await;
     tmux.types("e");
     tmux.sees_line(&["1", "failed", "alpha", "KeyError: 42"]).await;
-    tmux.types("Gr");
+    tmux.types("r");
     tmux.sees_line(&[".1", "[y/N]"]).await;
     tmux.types("y");
     let is_repeated = |view: &View| (view.jobs.len() == 2).then_some(());

@@ -178,8 +178,13 @@ impl Client {
         let nodes = self.nodes().await.unwrap_or_default();
         let Some(JobView { id, owner, home, .. }) = found else {
             let is_node = nodes.iter().any(|node| node.name == text);
-            return match other_meaning(text, is_node) {
-                Some(hint) => ApiError { hints: vec![hint], ..error },
+            if let Some(hint) = other_meaning(text, is_node) {
+                return ApiError { hints: vec![hint], ..error };
+            }
+            let is_similar = |job: &JobView| strsim::osa_distance(&job.name, text) == 1;
+            let own = self.own_jobs().await.unwrap_or_default();
+            return match own.into_iter().find(is_similar).filter(|_| text.len() > 3) {
+                Some(job) => error.hint(format!("a job with a similar name is `{}`", job.name)),
                 None => error,
             };
         };
@@ -380,6 +385,9 @@ fn other_meaning(text: &str, is_node: bool) -> Option<String> {
             "{text} is a node: `gpuvine top {text}` shows its GPUs and jobs, and `gpuvine run` and \
              `gpuvine shell` take --node {text}"
         )),
+        _ if text == "last" || text == "latest" => {
+            Some("`gpuvine why` without a job names your latest job".into())
+        }
         _ if text == "all" => Some("`cancel` and `jobs` take --all".into()),
         _ => None,
     }

@@ -38,6 +38,10 @@ impl Args {
     pub(super) fn into_overrides(self) -> run::Args {
         let Overrides(mut typed) = self.options;
         typed.job.dropped = self.without;
+        // `gpuvine show` lists `--exclude` as a condition of `--where`.
+        if typed.job.drops("filter") {
+            typed.job.dropped.push("exclude".into());
+        }
         typed
     }
 }

@@ -181,6 +181,10 @@ fn on_overview_key(state: &mut State, key: Key, job: Option<Target>) -> Option<A
         (Key::Enter | Key::Char('l'), Some(target), _) => {
             state.page = Page::Job(Box::new(JobDetail::new(target, key == Key::Enter)));
         }
+        (Key::Char(letter @ ('e' | 'p')), Some(target), _) => {
+            let lower = if letter == 'e' { Lower::Elements } else { Lower::Processes };
+            state.page = Page::Job(Box::new(JobDetail { lower, ..JobDetail::new(target, true) }));
+        }
         (Key::Enter, None, Some((id, _))) => state.page = Page::Node(id),
         (Key::Char(' '), _, Some((id, _)))
         | (Key::Left, _, Some((id, false)))

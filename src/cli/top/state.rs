@@ -13,7 +13,7 @@ use crate::api::attach::Frame;
 use crate::api::history::{History, HistoryQuery};
 use crate::api::mesh::{JobPage, JobsQuery, MeshJob, MeshNode, MeshView};
 use crate::client::elements::Elements;
-use crate::client::failure::{Diagnosis, has_failed_task};
+use crate::client::failure::{Diagnosis, failed_task, has_failed_task};
 use crate::client::transcript::Transcript;
 use crate::clock;
 use crate::model::array::Indexes;
@@ -172,6 +172,15 @@ impl JobDetail {
             task: 0,
             is_log_only: !is_opened,
             is_opened,
+        }
+    }
+
+    /// The page opens with the log that explains a failure.
+    fn update(&mut self, job: Result<MeshJob, String>) {
+        let is_first = self.job.replace(job).is_none();
+        let failed = self.view().filter(|_| is_first).and_then(|job| failed_task(job)?.1);
+        if let Some(position) = failed.and_then(|index| self.tasks()?.position(index)) {
+            self.task = position;
         }
     }
 
@@ -437,7 +446,7 @@ impl State {
                 }
                 self.diagnoses.insert(id, diagnosis);
             }
-            (Update::Job(job), Page::Job(detail)) => detail.job = Some(job),
+            (Update::Job(job), Page::Job(detail)) => detail.update(job),
             (Update::Usage(line), Page::Job(detail)) => detail.usage = Some(line),
             (Update::Elements(first, rows), Page::Job(detail)) => {
                 detail.elements = Some((first, rows));

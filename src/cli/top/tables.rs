@@ -65,7 +65,7 @@ pub(super) fn processes(buffer: &mut Buffer, mut area: Rect, state: &State) {
     pen.skip(1).left("PROCESS", 16, BOLD).right("PID", 8, FAINT).right("CPU", 7, FAINT);
     pen.right("RAM", 10, FAINT).right("GPU MEM", 10, FAINT).skip(2).text("JOB", FAINT);
     if all.is_empty() {
-        Pen::new(buffer, area, 0).skip(1).text("no process of a job was measured", FAINT);
+        Pen::new(buffer, area, 0).skip(1).text("no process of a job was measured yet", FAINT);
     }
 
     for (line, (node, process)) in all.into_iter().take(usize::from(area.height)).enumerate() {

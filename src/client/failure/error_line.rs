@@ -1,5 +1,7 @@
 //! Finds the line of a task's output that names its error.
 
+use std::fmt;
+
 use crate::client::transcript::Line;
 use crate::model::stream::Output;
 use crate::model::text::shorten;
@@ -19,68 +21,117 @@ const CONSEQUENCES: [&str; 8] = [
     " by peer",
 ];
 
-/// Words with which programs report an error on standard error, in lower case.
-const SIGNS: [&str; 12] = [
-    "abort",
-    "cannot ",
-    "denied",
-    "error:",
-    "failed",
-    "fatal",
-    "killed",
-    "no such file",
-    "not found",
-    "out of memory",
-    "panicked",
-    "segmentation fault",
+/// Parts of lines that libraries and launchers print after an error, or without any error.
+const NOISE: [&str; 17] = [
+    "%|",
+    "CUDA kernel errors might be",
+    "Compile with `TORCH_USE",
+    "Exception raised from",
+    "For debugging consider",
+    "For simplicity, JAX",
+    "HYDRA_FULL_ERROR",
+    "Search for `cudaError",
+    "WARN",
+    "Warning",
+    "[W",
+    "frame #",
+    "make: ***",
+    "make[",
+    "srun: error",
+    "warning:",
+    "wandb: ",
 ];
 
-/// Returns the last exception if the output has a traceback. Otherwise it returns the last line
-/// that is an exception or sounds like an error, or else the last line of the output.
-pub(crate) fn find(lines: &[Line]) -> Option<String> {
-    let mut latest_first: Vec<(Output, String)> =
-        lines.iter().rev().map(|line| (line.output, line.plain().trim().to_owned())).collect();
-    latest_first.retain(|(_, text)| text.contains(char::is_alphanumeric));
+/// What the end of an output says.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct LastError {
+    /// The last exception, or else the last line that is no warning.
+    pub(crate) line: String,
+    /// The last line of standard error, if that comes after the exception. The program may have
+    /// handled the exception then.
+    pub(crate) later: Option<String>,
+}
 
+impl fmt::Display for LastError {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let part = |text: &String, most| shorten(text.clone(), most);
+        match &self.later {
+            Some(later) => {
+                write!(out, "{} … {}", part(&self.line, SHOWN_MAX / 2), part(later, SHOWN_MAX / 2))
+            }
+            None => out.write_str(&part(&self.line, SHOWN_MAX)),
+        }
+    }
+}
+
+pub(crate) fn find(lines: &[Line]) -> Option<LastError> {
+    let mut lines: Vec<(Output, String)> =
+        lines.iter().map(|line| (line.output, line.plain())).collect();
+    lines.retain(|(_, text)| text.contains(char::is_alphanumeric));
+
+    // The summary of a launcher hides what its processes have printed before.
     let is_consequence = |text: &str| CONSEQUENCES.iter().any(|part| text.contains(part));
-    let is_cause = |(_, text): &&(Output, String)| is_exception(text) && !is_consequence(text);
-    let sounds_like_error = |(output, text): &&(Output, String)| {
-        let text = text.to_lowercase();
-        *output == Output::Stderr && SIGNS.iter().any(|sign| text.contains(sign))
+    let is_launched = lines.iter().any(|(_, text)| is_exception(text) && is_consequence(text));
+    let summary = lines.iter().position(|(_, text)| text.contains("ChildFailedError"));
+    lines.truncate(summary.unwrap_or(lines.len()));
+
+    let cause = lines.iter().rposition(|(_, text)| is_exception(text) && !is_consequence(text));
+    let cause = cause.or_else(|| lines.iter().rposition(|(_, text)| is_exception(text)));
+    let Some(at) = cause else {
+        let line = last_message(&lines, Output::Stderr).or(last_message(&lines, Output::Stdout))?;
+        return Some(LastError { line, later: None });
     };
-    // The summary of torchrun would hide what its processes have printed before.
-    let before_summary =
-        latest_first.iter().position(|(_, text)| text.contains("ChildFailedError"));
-    let before_summary = &latest_first[before_summary.map_or(0, |at| at + 1)..];
 
-    // A program that only prints an exception may have handled it.
-    let is_raised = |text: &str| text.contains("Traceback") || text.contains("ChildFailedError");
-    let has_traceback = latest_first.iter().any(|(_, text)| is_raised(text));
-    let counts =
-        |line: &&(Output, String)| is_cause(line) || !has_traceback && sounds_like_error(line);
+    let later = last_message(&lines[at + 1..], Output::Stderr).filter(|_| !is_launched);
+    Some(LastError { line: with_context(&lines, at), later })
+}
 
-    let found = latest_first.iter().find(counts);
-    let found = found.or_else(|| latest_first.iter().find(|(_, text)| is_direct(text)));
-    let found = found.or_else(|| before_summary.iter().find(sounds_like_error));
-    found.or_else(|| latest_first.first()).map(|(_, text)| text.clone())
+/// The last line of a stream that is neither noise nor the indented part of another message.
+fn last_message(lines: &[(Output, String)], stream: Output) -> Option<String> {
+    let is_message = |text: &String| {
+        !without_rank(text).starts_with(char::is_whitespace)
+            && !text.starts_with("Traceback")
+            && !NOISE.iter().any(|part| text.contains(part))
+    };
+    lines
+        .iter()
+        .rfind(|(output, text)| *output == stream && is_message(text))
+        .map(|it| it.1.clone())
+}
+
+/// An exception with its next line or with its place, if it says too little alone.
+fn with_context(lines: &[(Output, String)], at: usize) -> String {
+    let (stream, exception) = (lines[at].0, lines[at].1.trim());
+    let is_own = |(output, _): &&(Output, String)| *output == stream;
+    if let Some((_, next)) =
+        lines[at + 1..].iter().find(is_own).filter(|_| exception.ends_with(':'))
+    {
+        return format!("{exception} {}", without_rank(next).trim());
+    }
+
+    let place = |(_, text): &(Output, String)| {
+        let (path, rest) = text.split_once("File \"")?.1.split_once("\", line ")?;
+        Some(format!("{}, line {}", path.rsplit('/').next()?, rest.split(',').next()?))
+    };
+    let is_bare = !without_rank(exception).contains(':') || exception.contains("SyntaxError");
+    match lines[..at].iter().rev().filter(is_own).find_map(place).filter(|_| is_bare) {
+        Some(place) => format!("{exception} ({place})"),
+        None => exception.to_owned(),
+    }
 }
 
 pub(crate) fn shortened(line: String) -> String {
     shorten(line, SHOWN_MAX)
 }
 
-/// Whether a line is an exception of the task's own process, even if another process has caused it.
-fn is_direct(line: &str) -> bool {
-    is_exception(line) && !line.contains("ChildFailedError")
+/// A line without the start that torch gives the errors of a rank, such as `[rank0]: `.
+fn without_rank(line: &str) -> &str {
+    line.strip_prefix('[').and_then(|rest| rest.split_once("]: ")).map_or(line, |(_, rest)| rest)
 }
 
 /// Whether a line is the last one of a Python traceback, such as `[rank0]: KeyError: 'lr'`.
 fn is_exception(line: &str) -> bool {
-    let line = match line.strip_prefix('[').and_then(|rest| rest.split_once("]:")) {
-        Some((_, after_rank)) => after_rank.trim_start(),
-        None => line,
-    };
-    let name = line.split(':').next().unwrap_or_default();
+    let name = without_rank(line).trim_start().split(':').next().unwrap_or_default();
     let is_name = name.chars().all(|letter| letter.is_alphanumeric() || "._".contains(letter));
     let is_class = ["Error", "Exception", "Interrupt"].iter().any(|end| name.ends_with(end));
     // `Error: 0.12` is more often a metric than an exception.
@@ -97,7 +148,7 @@ mod tests {
         let mut transcript = Transcript::default();
         transcript.add(&Frame::Stderr(stderr.to_owned().into()));
         transcript.add(&Frame::Stdout(stdout.to_owned().into()));
-        find(&transcript.lines())
+        find(&transcript.lines()).map(|error| error.to_string())
     }
 
     #[test]
@@ -109,15 +160,22 @@ mod tests {
         for (stderr, stdout, expected) in [
             ("  File \"a.py\"\n\x1b[31mKeyError\x1b[0m: 'lr'\n", "step 9\n", "KeyError: 'lr'"),
             (
-                "RuntimeError: CUDA error: out of memory\nFor debugging pass X\nCompile with Y\n",
+                "RuntimeError: CUDA error: out of memory\nFor debugging consider X\nwandb: Y\n",
                 "",
                 "RuntimeError: CUDA error: out of memory",
             ),
             (&format!("[rank0]: ValueError: x\n{of_peer}{torchrun}"), "", "[rank0]: ValueError: x"),
             (torchrun, "", "E0104 api.py:869] failed (exitcode: 1) local_rank: 0"),
             (of_peer, "", of_peer.trim()),
-            ("ValueError: handled\ncp: cannot stat 'a'\n", "", "cp: cannot stat 'a'"),
-            ("Traceback:\nValueError: x\nwandb: failed to sync\n", "", "ValueError: x"),
+            ("ImportError: apex\nloss is NaN\n", "", "ImportError: apex … loss is NaN"),
+            ("RuntimeError: in Net:\n  Missing key\n", "", "RuntimeError: in Net: Missing key"),
+            (
+                "  File \"/p/a.py\", line 3, in f\nAssertionError\n",
+                "",
+                "AssertionError (a.py, line 3)",
+            ),
+            ("Key 'x' is unknown\n  key: x\nSet HYDRA_FULL_ERROR=1\n", "", "Key 'x' is unknown"),
+            ("a.py:1: UserWarning: x\n  warn(x)\n", "ERROR: no file\n", "ERROR: no file"),
             ("cp: cannot stat 'a'\n", "Error: 0.12\n", "cp: cannot stat 'a'"),
             ("\r 10%\r 99%", "the config is wrong\n\n", "the config is wrong"),
         ] {

@@ -11,6 +11,10 @@ use crate::model::text::printable;
 const BARE_IMAGES: [&str; 6] = ["alpine", "centos", "debian", "fedora", "hello-world", "ubuntu"];
 
 pub(super) fn check(options: &JobOptions) -> Result<(), Error> {
+    if let Some(node) = options.node.as_ref().filter(|node| node.starts_with(['/', '.'])) {
+        let told = format!("{} is no node; -w means --node here, as in Slurm", printable(node));
+        return Err(Error::usage(told).hint("to run in a directory of the node, use --chdir DIR"));
+    }
     let Some((first, rest)) = options.command.split_first() else { return Ok(()) };
     let path = Path::new(first);
     // The entry point of an image may take any argument.
@@ -24,6 +28,10 @@ pub(super) fn check(options: &JobOptions) -> Result<(), Error> {
         let command = ShellCommand::new("gpuvine run sh -c").arg(first);
         return Err(refuse("is one word, and no program has that name")
             .hint(format!("leave out the quotes, or use a shell: {command}")));
+    }
+    // Word processors and web pages replace two hyphens with a dash.
+    if let Some(name) = word.strip_prefix(['–', '—']) {
+        return Err(refuse("begins with a dash").hint(printable(&format!("type --{name}"))));
     }
     // A path may exist on the node.
     let is_elsewhere = options.chdir.is_some() || options.project.is_some() || options.no_upload;

@@ -55,6 +55,6 @@ def test_jobs_are_sorted_by_a_column_and_show_their_id_and_model(lab, page):
     page.get_by_role("link", name="Jobs").click()
     rows = page.locator("tbody tr")
     for order in ("abc", "cba"):
-        page.get_by_role("button", name="Job", exact=True).click()
+        page.locator("th button").first.click()
         expect(rows).to_contain_text([ids[name] for name in order])
     expect(rows.first).to_contain_text("a100", ignore_case=True)

@@ -15,7 +15,7 @@ echo DONE"""
 
 
 def lines_of(page, label="output"):
-    return page.get_by_role("region", name=label).locator("> div")
+    return page.get_by_role("region", name=label).locator("> div > div")
 
 
 def open_ended_job(shared, page, name, script):

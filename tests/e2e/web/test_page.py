@@ -260,7 +260,7 @@ def test_a_hidden_tab_closes_its_requests_and_continues_its_log_later(shared, pa
       Object.defineProperty(document, "hidden", { value, configurable: true });
       document.dispatchEvent(new Event("visibilitychange"));
     }"""
-    with page.expect_event("requestfailed", lambda request: "/log" in request.url):
+    with page.expect_event("requestfailed", lambda request: "/lines" in request.url):
         page.evaluate(hide, True)
     requests = []
     page.on("request", requests.append)

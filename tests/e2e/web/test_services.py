@@ -27,7 +27,7 @@ def test_an_idle_service_is_not_in_the_queue_and_its_log_follows_new_replicas(la
     address = lab.on("server", "connect", "files", "--port=0").until_printed("http").stdout.strip()
     urlopen(f"{address}/?again").close()
     expect(state).to_have_text("serving 1")
-    expect(page.get_by_role("region", name="stderr")).to_contain_text("GET /?again")
+    expect(page.get_by_role("region", name="output")).to_contain_text("GET /?again")
 
 
 def serve(lab, node, *options):
