@@ -150,7 +150,7 @@ fn first_clause(help: Option<&StyledStr>, columns: usize) -> String {
     let separators = [". ", "; ", " [", ": ", ", e.g.", ", such as"].iter();
     let ends = separators.flat_map(|separator| help.match_indices(separator)).map(|(at, _)| at);
     let ends = ends.filter(|at| !help[..*at].ends_with("e.g")).chain([help.len()]);
-    let end = ends.clone().filter(|end| *end <= columns).max().or(ends.min()).unwrap_or(0);
+    let end = ends.clone().filter(|end| *end <= columns).max().or_else(|| ends.min()).unwrap_or(0);
 
     let mut lines = vec![String::new()];
     for word in help[..end].split(' ') {

@@ -4,6 +4,7 @@
 //! The loop never waits for the daemon, so keys work while a request hangs.
 
 mod canvas;
+mod cursor;
 mod curves;
 mod detail;
 mod feeds;
@@ -15,6 +16,7 @@ mod log;
 mod overview;
 mod rows;
 mod screen;
+mod selected;
 mod state;
 mod tables;
 mod view;
@@ -30,7 +32,8 @@ use self::feeds::Feeds;
 use self::input::Action;
 use self::keys::Keys;
 use self::screen::Screen;
-use self::state::{Pane, State, Target};
+use self::selected::Target;
+use self::state::{Pane, State};
 use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::output::Printer;

@@ -80,6 +80,7 @@ fn end_processes(root: &Path) {
         if left.is_empty() || clock::now() > give_up_at {
             return;
         }
+        #[expect(clippy::disallowed_methods, reason = "only children can be waited for")]
         std::thread::sleep(Duration::from_millis(10));
     }
 }

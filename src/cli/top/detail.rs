@@ -9,7 +9,8 @@ use super::canvas::{
 };
 use super::gpus::{self, Columns, GpuLine};
 use super::jobs::{expected_start, reason, state_style};
-use super::state::{JobDetail, Lower, Page, State};
+use super::selected::{JobDetail, Lower};
+use super::state::{Page, State};
 use super::{curves, tables};
 use crate::api::history::MachineCurves;
 use crate::api::mesh::{MeshGpu, MeshJob, MeshNode};
@@ -68,7 +69,7 @@ pub(super) fn job(buffer: &mut Buffer, mut area: Rect, state: &mut State) {
     }
     match &mut state.page {
         Page::Job(detail) if detail.lower == Lower::Elements => {
-            tables::elements(buffer, area, detail)
+            tables::elements(buffer, area, detail);
         }
         Page::Job(detail) => draw_log(buffer, area, detail),
         _ => {}

@@ -11,7 +11,8 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::log::{TAIL, tasks};
-use super::state::{Request, Subject, Update};
+use super::selected::Request;
+use super::state::{Subject, Update};
 use crate::api::attach::Frame;
 use crate::api::client::{Client, ClientError, OutputReader, RESTARTS_WITHIN, Wanted};
 use crate::api::mesh::MeshView;

@@ -1,7 +1,8 @@
 //! What the keys do.
 
 use super::keys::Key;
-use super::state::{JobDetail, Lower, Mode, ORDERS, Page, Pane, Request, State, Target};
+use super::selected::{JobDetail, Lower, Request, Target};
+use super::state::{Mode, ORDERS, Page, Pane, State};
 use crate::cli::exit::Exit;
 use crate::cli::terminal;
 
@@ -90,7 +91,7 @@ fn on_page_key(state: &mut State, key: Key) -> Option<Action> {
     match (key, state.target()) {
         (Key::Char('?' | 'h'), _) => state.mode = Mode::Help(0),
         (Key::Char('l' | 's' | 'c' | 'r' | 'H'), None) => {
-            state.tell(Err("select a job first".into()))
+            state.tell(Err("select a job first".into()));
         }
         (Key::Char('s'), Some(job)) => return Some(Action::Shell(job)),
         (Key::Char(letter @ ('c' | 'H' | 'r')), Some(mut job)) => {

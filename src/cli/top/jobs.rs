@@ -145,7 +145,7 @@ impl Table {
         match pane {
             Pane::Queue if is_narrow && lines_of_job == 1 => columns.truncate(1),
             Pane::Ended if is_narrow => {
-                columns.retain(|column| matches!(column, Column::Ago | Column::State))
+                columns.retain(|column| matches!(column, Column::Ago | Column::State));
             }
             _ => {}
         }

@@ -81,7 +81,7 @@ impl Log {
     fn end(&self) -> usize {
         let Some(bottom) = self.bottom else { return self.lines.len() };
         let found = self.lines.iter().rposition(|line| (line.output, line.number) == bottom);
-        found.map_or(self.first_page.min(self.lines.len()), |at| at + 1)
+        found.map_or_else(|| self.first_page.min(self.lines.len()), |at| at + 1)
     }
 
     pub(super) fn draw(&mut self, buffer: &mut Buffer, area: Rect) {

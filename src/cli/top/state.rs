@@ -1,22 +1,21 @@
 //! All that `top` knows and shows, and how answers of the daemon change it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use ratatui::style::{Color, Style};
 
 use super::canvas::{PLAIN, USERS};
-use super::log::{self, Log};
+use super::cursor::Cursor;
+use super::log;
 use super::rows::{self, Row, Totals};
-use crate::api::JobView;
+use super::selected::{JobDetail, Lower, Request, Target};
 use crate::api::attach::Frame;
 use crate::api::history::{History, HistoryQuery};
 use crate::api::mesh::{JobPage, JobsQuery, MeshJob, MeshNode, MeshView};
 use crate::client::elements::Elements;
-use crate::client::failure::{Diagnosis, failed_task, has_failed_task};
+use crate::client::failure::{Diagnosis, has_failed_task};
 use crate::client::transcript::Transcript;
 use crate::clock;
-use crate::model::array::Indexes;
 use crate::model::time::{Duration, Instant};
 
 /// Most jobs in a list: one page of the API. A filter finds the others.
@@ -65,144 +64,6 @@ pub(super) enum Pane {
 
 impl Pane {
     pub(super) const ALL: [Self; 4] = [Self::Gpus, Self::Queue, Self::Running, Self::Ended];
-}
-
-/// The position in a list.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Cursor {
-    pub(super) selected: usize,
-    /// The first entry that is visible, and how many fit.
-    pub(super) first: usize,
-    pub(super) visible: usize,
-}
-
-impl Cursor {
-    /// Scrolls as little as is needed to show the selection. Returns the visible entries.
-    pub(super) fn show(&mut self, len: usize, visible: usize) -> std::ops::Range<usize> {
-        let lowest = (self.selected + 1).saturating_sub(visible.max(1));
-        self.first = self.first.clamp(lowest, self.selected).min(len.saturating_sub(visible));
-        self.visible = visible;
-        self.first..len.min(self.first + visible)
-    }
-
-    /// Follows the selected entry to its new index, or stays near its place if it is gone.
-    fn follow(&mut self, index: Option<usize>, len: usize) {
-        self.selected = index.unwrap_or(self.selected).min(len.saturating_sub(1));
-    }
-}
-
-/// A job that a key refers to.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Target {
-    pub(super) id: String,
-    pub(super) name: String,
-    pub(super) owner: String,
-}
-
-impl fmt::Display for Target {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "job {} ({}) of {}", self.id, self.name, self.owner)
-    }
-}
-
-/// The lower part of the page of a job.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Lower {
-    Log,
-    Elements,
-    Processes,
-}
-
-/// A change of a job that the user asks for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Request {
-    Cancel,
-    HoldOrRelease,
-    Rerun,
-}
-
-impl Request {
-    pub(super) const fn verb(self) -> &'static str {
-        match self {
-            Self::Cancel => "cancel",
-            Self::HoldOrRelease => "hold or release",
-            Self::Rerun => "rerun",
-        }
-    }
-
-    pub(super) const fn participle(self) -> &'static str {
-        match self {
-            Self::Cancel => "cancelled",
-            Self::HoldOrRelease => "held or released",
-            Self::Rerun => "repeated",
-        }
-    }
-}
-
-/// The page of one job.
-pub(super) struct JobDetail {
-    pub(super) target: Target,
-    /// `None` until the daemon has answered.
-    pub(super) job: Option<Result<MeshJob, String>>,
-    pub(super) usage: Option<String>,
-    pub(super) log: Log,
-    /// What the lower part of the page shows.
-    pub(super) lower: Lower,
-    /// The rows of the table of elements from a multiple of [`ELEMENTS_STEP`] on.
-    pub(super) elements: Option<(usize, Result<Elements, String>)>,
-    pub(super) element_cursor: Cursor,
-    /// Whose log it is: a position in [`Self::tasks`].
-    pub(super) task: u32,
-    /// Whether the log fills the page, and whether the user came to it from the rest of the page.
-    pub(super) is_log_only: bool,
-    pub(super) is_opened: bool,
-}
-
-impl JobDetail {
-    /// `is_opened` is false for a page that shows only the log.
-    pub(super) fn new(target: Target, is_opened: bool) -> Self {
-        Self {
-            target,
-            job: None,
-            usage: None,
-            log: Log::default(),
-            lower: Lower::Log,
-            elements: None,
-            element_cursor: Cursor::default(),
-            task: 0,
-            is_log_only: !is_opened,
-            is_opened,
-        }
-    }
-
-    /// The page opens with the log that explains a failure.
-    fn update(&mut self, job: Result<MeshJob, String>) {
-        let is_first = self.job.replace(job).is_none();
-        let failed = self.view().filter(|_| is_first).and_then(|job| failed_task(job)?.1);
-        if let Some(position) = failed.and_then(|index| self.tasks()?.position(index)) {
-            self.task = position;
-        }
-    }
-
-    pub(super) fn is_array(&self) -> bool {
-        self.view().is_some_and(|job| job.array.is_some() && job.details.service.is_none())
-    }
-
-    /// The index of the element that is selected in the table.
-    pub(super) fn selected_element(&self) -> Option<u32> {
-        let (first, rows) = self.elements.as_ref().filter(|_| self.lower == Lower::Elements)?;
-        let row = self.element_cursor.selected.checked_sub(*first)?;
-        Some(rows.as_ref().ok()?.elements.get(row)?.index)
-    }
-
-    pub(super) fn view(&self) -> Option<&JobView> {
-        Some(&self.job.as_ref()?.as_ref().ok()?.job)
-    }
-
-    /// The ranks or elements of the job, if it has any.
-    pub(super) fn tasks(&self) -> Option<Indexes> {
-        log::tasks(self.view()?)
-    }
 }
 
 /// What fills the screen.

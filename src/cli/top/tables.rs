@@ -5,7 +5,8 @@ use ratatui::layout::Rect;
 
 use super::canvas::{BAD, BOLD, FAINT, PLAIN, Pen, SELECTED, between, secs, take_top};
 use super::jobs::state_style;
-use super::state::{JobDetail, State};
+use super::selected::JobDetail;
+use super::state::State;
 use crate::api::{JobView, messages};
 use crate::clock;
 

@@ -6,7 +6,8 @@ use ratatui::layout::Rect;
 use super::canvas::{
     ACCENT, BAD, BOLD, FAINT, GOOD, PLAIN, Pen, SELECTED, WARNING, cells, count, take_top, width,
 };
-use super::state::{Lower, Mode, Page, Pane, Request, State};
+use super::selected::{Lower, Request};
+use super::state::{Mode, Page, Pane, State};
 use super::{detail, gpus, jobs, overview};
 use crate::api::messages;
 use crate::cli::usage::span;

@@ -78,7 +78,9 @@ pub(crate) fn find(lines: &[Line]) -> Option<LastError> {
     let cause = lines.iter().rposition(|(_, text)| is_exception(text) && !is_consequence(text));
     let cause = cause.or_else(|| lines.iter().rposition(|(_, text)| is_exception(text)));
     let Some(at) = cause else {
-        let line = last_message(&lines, Output::Stderr).or(last_message(&lines, Output::Stdout))?;
+        let line = [Output::Stderr, Output::Stdout]
+            .into_iter()
+            .find_map(|stream| last_message(&lines, stream))?;
         return Some(LastError { line, later: None });
     };
 

@@ -45,7 +45,10 @@ pub(super) fn peer_address(peer: &str) -> Result<String> {
     };
     let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
     let is_name = host.contains(char::is_alphabetic) && host.chars().all(is_allowed);
-    let host = as_ip(host).map(Protocol::from).ok().or(is_name.then(|| Protocol::Dns(host.into())));
+    let host = match as_ip(host) {
+        Ok(ip) => Some(Protocol::from(ip)),
+        Err(_) => is_name.then(|| Protocol::Dns(host.into())),
+    };
     let (Some(host), Some(port)) = (host, port) else {
         bail!(
             "--peer {peer}: not an address; examples: server, 192.0.2.7, 192.0.2.7:{DEFAULT_PORT}"

@@ -18,6 +18,7 @@ NOT_GENERATED = {
     "it reaches into a running task, and moves no files": "exec forward hostnames",
     "it concerns no job's files": "completions doctor help secret --help --color --json --verbose",
     "it needs a real GPU": "adopt",
+    "it makes a mesh of its own": "demo",
     "it only rules out nodes or retries, which other options do too": "--gpu-cap --no-retry-on",
     "the lab has no temporary nodes; tests/it/temporary.rs has them": "--no-temporary",
     "only gpuvine and its packages start it": "deliver manual ssh-proxy",

@@ -92,7 +92,7 @@ def test_markup_in_a_name_a_log_and_a_file_stays_text(shared, page):
         page.get_by_role("button", name=file).click()
         stays_text(page.locator("dialog[open] pre"), MARKUP)
         with page.expect_download() as download:
-            page.get_by_role("button", name="Download").click()
+            page.get_by_role("dialog").get_by_role("button", name="Download").click()
         assert download.value.path().read_text() == f"{MARKUP}\n"
         page.keyboard.press("Escape")
     for view, part in (("Jobs", "td"), ("Timeline", ".tenure")):
@@ -164,7 +164,7 @@ def test_the_details_count_gpus_and_cancelled_elements_and_show_notifications(la
         closed.bind(("127.0.0.1", 0))
         url = f"http://127.0.0.1:{closed.getsockname()[1]}/"
         open_job(page, link, lab.submit("server", "told", f"--notify {url}", "true"))
-        expect(details).to_contain_text("1 × A100 (index 0)")
+        expect(details).to_contain_text("1 × simulated A100 (index 0)")
         expect(details).to_contain_text(re.compile(r"start: not sent after \d.*end: not sent yet"))
 
 
@@ -244,7 +244,7 @@ def test_the_log_of_an_array_is_that_of_the_chosen_element(shared, page):
     job = shared.submit("desk", "sweep", "--array 3-4", "sh", "-c", "echo is $SLURM_ARRAY_TASK_ID")
     open_job(page, shared.web("desk"), job)
     expect(page.locator(".screen")).to_have_text("is 3")
-    page.get_by_label("Element").fill("4")
+    page.get_by_role("spinbutton", name="Element").fill("4")
     page.keyboard.press("Enter")
     expect(page.locator(".screen")).to_have_text("is 4")
     expect(page.locator(".notice")).to_have_count(0)
