@@ -19,7 +19,7 @@ SHOWN = {"gpus-1280-light": "web", "job-1280-dark": "web-job", "top": "top"}
 # Name: address, and an element that is there when the view is complete.
 VIEWS = {
     "gpus": ("gpus", ".queue li"),
-    "job": ("jobs/llama-sft", ".view:has(canvas):has(.screen span):has(.files button)"),
+    "job": ("jobs/llama-sft", ".view:has(canvas):has(.screen div div):has(.files button)"),
     "jobs": ("jobs", "td"),
     "timeline": ("timeline", ".tenure"),
     "nodes": ("nodes", "td"),

@@ -48,7 +48,7 @@ struct Rerun<'a> {
     history: History,
     /// The jobs of this node.
     listed: Vec<JobView>,
-    lock: Arc<File>,
+    lock: Option<Arc<File>>,
     quiet: bool,
     globals: &'a Globals,
     client: &'a Client,

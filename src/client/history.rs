@@ -193,12 +193,14 @@ pub(crate) fn has_input() -> bool {
 }
 
 /// Waits until no other process repeats a job, so that two of them do not repeat the same one.
-pub(crate) async fn lock() -> io::Result<Arc<File>> {
+/// `None` on a read-only file system, where no rerun is recorded.
+pub(crate) async fn lock() -> io::Result<Option<Arc<File>>> {
     let path = folder().join("lock");
-    let lock = create_folder().and_then(|()| File::options().append(true).create(true).open(&path));
-    let lock = lock
-        .map_err(|error| io::Error::other(format!("cannot write {}: {error}", path.display())))?;
-    Ok(Arc::new(super::locked(lock).await))
+    match create_folder().and_then(|()| File::options().append(true).create(true).open(&path)) {
+        Ok(lock) => Ok(Some(Arc::new(super::locked(lock).await))),
+        Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => Ok(None),
+        Err(error) => Err(io::Error::other(format!("cannot write {}: {error}", path.display()))),
+    }
 }
 
 /// Long enough to notice a change, and too short to identify a password.

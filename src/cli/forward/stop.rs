@@ -49,7 +49,7 @@ impl StopPipe {
         {
             return;
         }
-        std::future::pending().await;
+        std::future::pending::<()>().await;
     }
 }
 

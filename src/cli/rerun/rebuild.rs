@@ -1,7 +1,6 @@
 //! Makes a new job from the submission of an old one, by the same steps as the first command.
 
 use std::ffi::{OsStr, OsString};
-use std::sync::Arc;
 
 use super::{Rerun, describe, not_submitted_here, options};
 use crate::api::{Code, JobView, SubmitAfter, messages};
@@ -71,7 +70,7 @@ impl Rerun<'_> {
         new.job_file = args.file.clone().map(Into::into);
         new.part = part.flatten();
         new.repeats = Some(old.id.clone());
-        new.lock = Some(Arc::clone(&self.lock));
+        new.lock.clone_from(&self.lock);
         args.job.piped_script.clone_from(&earlier.piped_script);
         if new.part.is_some() {
             // Slurm's variables describe the whole array.
