@@ -72,7 +72,7 @@ def reading(node: str, index: int, job: str | None) -> dict[str, Any]:
 
 def play(lab: WebMesh, node: str, jobs: dict[tuple[str, int], str]) -> None:
     gpus = [reading(node, index, jobs.get((node, index))) for index in range(NODES[node][1])]
-    new = lab.root / node / "nvml.new"
+    new = lab.root / f"{node}-driver" / "nvml.new"
     new.write_text(json.dumps({"gpus": gpus}))
     # The daemon may be reading the old file.
     new.rename(new.with_suffix(".json"))
@@ -88,12 +88,14 @@ def drive(lab: WebMesh, stop: threading.Event) -> None:
 
 
 def start_node(lab: WebMesh, node: str) -> None:
-    folder = lab.root / node
-    folder.mkdir(mode=0o700)
+    # A node checks CUDA as a task would, and tasks cannot read the state directory.
+    folder = lab.root / f"{node}-driver"
+    folder.mkdir()
+    (lab.root / node).mkdir(mode=0o700)
     library = shutil.copy(lab.program.parent / "deps/libfake_nvml.so", folder / "nvml.so")
     for name in ("libcuda.so.1", "libnccl.so.2"):
         (folder / name).symlink_to(library)
-    (folder / "config.toml").write_text(f'nvml_library = "{library}"\n')
+    (lab.root / node / "config.toml").write_text(f'nvml_library = "{library}"\n')
     play(lab, node, {})
     lab.join(node, NODES[node][0])
 

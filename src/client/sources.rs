@@ -112,10 +112,12 @@ pub(crate) fn complete(
             options.command = script.command(options.command);
         }
         None => {
+            let name = Path::new(&first).file_name().unwrap_or_default();
+            if !quiet && (is_sent || name.as_bytes().starts_with(b"python")) {
+                misplaced(&options).inspect(|hint| progress.message(hint));
+            }
             if is_sent {
-                let name = Path::new(&first).file_name().unwrap_or_default();
                 job.script_name = Some(printable(&name.to_string_lossy()));
-                misplaced(&options).filter(|_| !quiet).inspect(|hint| progress.message(hint));
                 options.command = run_file(options.command)?;
             } else if only_here && !quiet {
                 tell_unsent(&first, project.is_some() || options.no_upload, progress)?;

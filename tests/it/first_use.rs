@@ -84,8 +84,9 @@ async fn a_command_in_the_style_of_another_tool_names_our_option() {
     assert_eq!(desk.run("gpuvine jobs --json; ls").await, "[]\nstep.sh\ntask.yaml\n");
 
     desk.prints("fails gpuvine run alpha hostname", &["use --node alpha"]).await;
-    desk.prints("gpuvine run echo --gpus 2", &["goes to the program", "--gpus 2\n"]).await;
-    desk.prints("gpuvine logs", &["your latest job", "--gpus 2\n"]).await;
+    desk.prints("gpuvine run python3 -V --gpus 2 || true", &["goes to your script"]).await;
+    desk.run("gpuvine run echo hello").await;
+    desk.prints("gpuvine logs", &["your latest job", "hello\n"]).await;
     desk.prints("gpuvine jobs -u ada; gpuvine top nodes", &["echo", "of 4 GPUs"]).await;
     desk.prints("submit -H -J llama true; fails gpuvine logs lama", &["is `llama`"]).await;
     assert!(!desk.run("gpuvine jobs -u admin").await.contains("echo"));

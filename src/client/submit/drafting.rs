@@ -1,6 +1,5 @@
 //! Makes a draft of a job: reads what its options name, observes the project, and decides the rest.
 
-use std::ffi::OsString;
 use std::path::PathBuf;
 
 use futures::future::OptionFuture;
@@ -131,24 +130,15 @@ impl Sender<'_> {
             self.progress.message(&format!("ignored {names}: {why}"));
         }
         if !self.quiet {
-            self.tell_misplaced_words(options).await;
+            self.tell_node_as_program(options).await;
         }
         options.files.check()
     }
 
-    /// Names words of a command that were probably meant for gpuvine. The job runs all the same,
-    /// because a program may have such a name or option.
-    async fn tell_misplaced_words(&self, options: &JobOptions) {
-        let Some((first, rest)) = options.command.split_first() else { return };
-        let is_for_gpus =
-            |word: &OsString| word == "--gpus" || word.as_encoded_bytes().starts_with(b"--gpus=");
-        if options.gpus.is_none() && rest.iter().any(is_for_gpus) {
-            self.progress.message(
-                "--gpus after the program's name goes to the program; to choose the job's GPUs, \
-                 also put it before that name",
-            );
-        }
-
+    /// Says so if a command begins with the name of a node. The job runs all the same, because the
+    /// nodes may have a program with that name.
+    async fn tell_node_as_program(&self, options: &JobOptions) {
+        let Some(first) = options.command.first() else { return };
         let path = std::env::var_os("PATH").unwrap_or_default();
         if options.node.is_some() || options.image.is_some() || find_program(first, &path).is_some()
         {
