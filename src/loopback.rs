@@ -134,7 +134,7 @@ impl Mesh {
         for node in &self.nodes {
             let sees_all = async |client: &Client| {
                 let status = client.status().await.ok()?;
-                status.controller.filter(|_| status.members_alive == self.nodes.len())
+                if status.members_alive == self.nodes.len() { status.controller } else { None }
             };
             controller = self.until(node, sees_all).await?.name;
         }

@@ -186,7 +186,9 @@ async fn set_up(mesh: &mut Mesh) -> Result<String, Failure> {
 async fn link_in(log: &Path) -> String {
     loop {
         let text = fs::read_to_string(log).unwrap_or_default();
-        if let Some((link, _)) = text.split_once('\n').filter(|_| text.starts_with("http")) {
+        if text.starts_with("http")
+            && let Some((link, _)) = text.split_once('\n')
+        {
             return link.to_owned();
         }
         sleep(TRY_AGAIN / 10).await;

@@ -26,8 +26,10 @@ pub(super) async fn rerun(job: &str, client: &Client) -> Result<String, Failure>
 
     let told = String::from_utf8_lossy(&output.stderr);
     let reasons = told.lines().map(|line| line.strip_prefix("gpuvine: ").unwrap_or(line));
-    // The jobs that should follow may have failed.
-    let submitted = format!("job {id} was submitted");
-    let all = Some(submitted.as_str()).filter(|_| !id.is_empty()).into_iter().chain(reasons);
-    Err(Code::Failed.error(all.collect::<Vec<_>>().join("; ")).into())
+    let mut told = reasons.collect::<Vec<_>>().join("; ");
+    if !id.is_empty() {
+        // Only the jobs that should follow have failed.
+        told = format!("job {id} was submitted; {told}");
+    }
+    Err(Code::Failed.error(told).into())
 }

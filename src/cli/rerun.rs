@@ -113,7 +113,8 @@ pub(super) async fn run(
     latest(&named, &History::read(), client, Notice::new(printer, quiet)).await?;
     let what = || "waiting for another `gpuvine rerun` to submit its jobs".into();
     let lock = Notice::new(printer, quiet).during(what, history::lock()).await?;
-    let (listed, mut history) = (client.jobs(false).await?, History::read());
+    let listed = client.jobs(false).await?;
+    let mut history = History::read();
     if let Some(submission) = of_home {
         history.insert(named.id.clone(), submission);
     }

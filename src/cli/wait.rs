@@ -72,8 +72,10 @@ async fn wait_and_tell(
 ) -> Result<Exit, Failure> {
     // A mistake in a name must not hide behind the time limit, or behind a job that has ended.
     let mut ids = Vec::new();
-    for typed in args.jobs.iter().filter(|_| args.any || args.timeout.is_some()) {
-        ids.push(client.until_answered(async |client| client.find(typed).await).await?.1.id);
+    if args.any || args.timeout.is_some() {
+        for typed in &args.jobs {
+            ids.push(client.until_answered(async |client| client.find(typed).await).await?.1.id);
+        }
     }
 
     let mut ends = std::pin::pin!(ends(args, client));

@@ -46,7 +46,9 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         Some(line) => format!("{}\nlast error line: {}", printable(&why.why), printable(&line)),
         None => printable(&why.why),
     })?;
-    if let Some(hint) = diagnosis.hint.as_ref().filter(|_| !printer.json) {
+    if !printer.json
+        && let Some(hint) = &diagnosis.hint
+    {
         stderr::hint(hint);
     }
     Ok(exit)

@@ -46,7 +46,7 @@ impl Diagnosis {
         let Ok(Ok((task, lines))) = read else { return Self::default() };
 
         let was_stopped = task.exit_code.is_some_and(|code| STOPPED.contains(&code));
-        let last_error = error_line::find(&lines).filter(|_| !was_stopped);
+        let last_error = if was_stopped { None } else { error_line::find(&lines) };
         let is_out_of_memory = last_error.as_ref().is_some_and(|error| {
             gpu_memory::has_run_out(error.later.as_ref().unwrap_or(&error.line))
         });
@@ -56,7 +56,7 @@ impl Diagnosis {
             let output: Vec<String> = lines.iter().map(Line::plain).collect();
             differences::hint(job, &output.join("\n"))
         };
-        let last_error_of = part.filter(|_| last_error.is_some());
+        let last_error_of = last_error.as_ref().and(part);
         Self { last_error: last_error.map(|error| error.to_string()), last_error_of, hint }
     }
 

@@ -223,9 +223,10 @@ impl Board {
         };
         let mut kept = BTreeMap::new();
         let mut elements = BTreeMap::new();
-        for job in self.jobs.shown().map(|job| &job.view) {
-            let running = job.details.running.iter().filter(|_| job.details.service.is_none());
-            for (task, first, last) in running.flat_map(|running| &running.tasks) {
+        let jobs = self.jobs.shown().map(|job| &job.view);
+        for job in jobs.filter(|job| job.details.service.is_none()) {
+            for (task, first, last) in job.details.running.iter().flat_map(|running| &running.tasks)
+            {
                 let range =
                     if first == last { first.to_string() } else { format!("{first}-{last}") };
                 elements.insert(*task, range);
@@ -282,7 +283,7 @@ impl Board {
             gpus: node
                 .gpus()
                 .iter()
-                .map(|it| gpu(node, it, load, reserved_for(&it.uuid), elements))
+                .map(|device| gpu(node, device, load, reserved_for(&device.uuid), elements))
                 .collect(),
         }
     }

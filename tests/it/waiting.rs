@@ -68,7 +68,7 @@ async fn a_waiting_job_knows_who_has_its_gpus() {
         .until("it waits for the GPU of the other job", |view| {
             let big = view.jobs.iter().find(|job| job.name == "big")?;
             let held = view.gpus.iter().find(|gpu| gpu.job.is_some())?;
-            let is_told = big.reason.as_ref()?.contains("kept empty");
+            let is_told = big.reason.as_ref()?.contains("reserved yet");
             is_told.then_some((big.id.clone(), held.job.clone()?, held.owner.clone()?))
         })
         .await
@@ -76,8 +76,7 @@ async fn a_waiting_job_knows_who_has_its_gpus() {
     let why = text(&gpuvine(beta, &["why", &id], b"").await.stdout);
     let expected = format!(
         "waits for 2 GPUs on one node: alpha has 1 of 2 GPUs free, job {holder} (counter) of {owner} \
-         holds 1 GPU; no GPUs are kept empty for it yet, because the jobs in its way may run for \
-         long\n"
+         holds 1 GPU; no GPUs reserved yet\n"
     );
     assert_eq!(why, expected);
     let json = gpuvine(beta, &["why", "--json", &id], b"").await.stdout;

@@ -181,9 +181,10 @@ impl Client {
             if let Some(hint) = other_meaning(text, is_node) {
                 return ApiError { hints: vec![hint], ..error };
             }
-            let is_similar = |job: &JobView| strsim::osa_distance(&job.name, text) == 1;
+            let is_similar =
+                |job: &JobView| text.len() > 3 && strsim::osa_distance(&job.name, text) == 1;
             let own = self.own_jobs().await.unwrap_or_default();
-            return match own.into_iter().find(is_similar).filter(|_| text.len() > 3) {
+            return match own.into_iter().find(is_similar) {
                 Some(job) => error.hint(format!("a job with a similar name is `{}`", job.name)),
                 None => error,
             };

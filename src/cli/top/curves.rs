@@ -167,7 +167,7 @@ fn means(all: &[Series<'_>], (from, to): (u64, u64), columns: usize) -> Vec<Opti
     let mut sums = vec![(0.0, 0.0); columns];
     for series in all {
         let mut steps: Vec<u64> =
-            series.at.windows(2).map(|it| it[1].saturating_sub(it[0])).collect();
+            series.at.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).collect();
         steps.sort_unstable();
         let usual = steps.get(steps.len() / 2).copied().unwrap_or(1);
         for (point, at) in series.at.iter().copied().enumerate() {

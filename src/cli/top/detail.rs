@@ -101,7 +101,7 @@ fn job_facts(detail: &JobDetail, state: &State) -> Vec<Fact> {
         ("time", Some(times(found)), PLAIN),
         ("GPUs", Some(place), PLAIN),
         ("GPU use", detail.usage.clone(), if is_idle { WARNING } else { PLAIN }),
-        ("CPU, RAM", machine_use(state).filter(|_| !job.state.is_ended()), PLAIN),
+        ("CPU, RAM", if job.state.is_ended() { None } else { machine_use(state) }, PLAIN),
         ("command", job.command.clone(), PLAIN),
         ("results", messages::results(job), PLAIN),
     ];
@@ -219,9 +219,9 @@ fn draw_log(buffer: &mut Buffer, mut area: Rect, detail: &mut JobDetail) {
     if !log.search.is_empty() {
         title = format!("{title}, lines with `{}`", log.search);
     }
-    match (log.scrolled(), log.note.as_ref().filter(|_| !log.is_empty())) {
-        (0, None) => {}
-        (0, Some(note)) => title = format!("{title}: {note}"),
+    match (log.scrolled(), &log.note) {
+        (0, Some(note)) if !log.is_empty() => title = format!("{title}: {note}"),
+        (0, _) => {}
         (lines, _) => title = format!("{title}: {} below; G follows", count(lines, "line")),
     }
     if log.transcript.is_cut {

@@ -102,7 +102,8 @@ fn on_page_key(state: &mut State, key: Key) -> Option<Action> {
             };
             // Only a whole array can be held.
             if let Page::Job(detail) = &state.page
-                && let Some(index) = detail.selected_element().filter(|_| letter != 'H')
+                && request != Request::HoldOrRelease
+                && let Some(index) = detail.selected_element()
             {
                 job.id = format!("{}.{index}", job.id);
             }

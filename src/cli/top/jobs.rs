@@ -170,7 +170,8 @@ pub(super) fn draw(buffer: &mut Buffer, mut area: Rect, state: &mut State, pane:
     let header = take_top(&mut area, 1);
     let (lines, len) = (usize::from(area.height), state.len(pane));
     let visible = state.cursors[pane as usize].show(len, lines / each);
-    let (state, table) = (&*state, Table::new(state, pane, area, each));
+    let state = &*state;
+    let table = Table::new(state, pane, area, each);
     let selected = (state.focus == pane).then_some(state.cursors[pane as usize].selected);
     let mut pen = Pen::new(buffer, header, 0);
     draw_header(pen.skip(1), state, pane, (!visible.is_empty()).then_some(&table));
@@ -232,7 +233,7 @@ fn local_time(word: &str) -> Option<String> {
 /// Why a job waits or has failed, or what is unusual about it.
 fn remark(entry: &MeshJob, state: &State) -> String {
     let job = &entry.job;
-    let diagnosis = state.diagnoses.get(&job.id).filter(|_| job.state.is_ended());
+    let diagnosis = if job.state.is_ended() { state.diagnoses.get(&job.id) } else { None };
     if let Some(line) = diagnosis.and_then(|diagnosis| diagnosis.error_line(job)) {
         // A time limit or a lack of memory says more than the line at which it has hit the job.
         if !job.cause.as_ref().is_some_and(JobReason::is_from_node) {

@@ -73,7 +73,7 @@ impl Log {
     /// Moves the view down, or up if `lines` is negative.
     pub(super) fn scroll(&mut self, lines: isize) {
         let end = self.end().saturating_add_signed(lines).max(self.first_page).max(1);
-        let bottom = self.lines.get(end - 1).filter(|_| end < self.lines.len());
+        let bottom = if end < self.lines.len() { self.lines.get(end - 1) } else { None };
         self.bottom = bottom.map(|line| (line.output, line.number));
     }
 
@@ -86,14 +86,17 @@ impl Log {
 
     pub(super) fn draw(&mut self, buffer: &mut Buffer, area: Rect) {
         let current = Some((self.transcript.written(), self.search.to_lowercase()));
-        if let Some((_, search)) = current.as_ref().filter(|_| current != self.listed) {
+        if current != self.listed
+            && let Some((_, search)) = &current
+        {
             self.lines = self.transcript.lines();
             self.lines.retain(|line| search.is_empty() || line.contains(search));
             self.listed = current;
         }
 
         let size = |cells| NonZeroU16::new(cells).map_or(SIZE_MIN, |cells| cells.max(SIZE_MIN));
-        let (rows, columns) = (size(area.height), size(area.width));
+        let rows = size(area.height);
+        let columns = size(area.width);
         let mut rows_used = 0;
         let fits = |line: &&Line| {
             rows_used += width(&line.plain()).div_ceil(usize::from(columns.get())).max(1);

@@ -97,8 +97,8 @@ impl JobDetail {
     /// The page opens with the log that explains a failure.
     pub(super) fn update(&mut self, job: Result<MeshJob, String>) {
         let is_first = self.job.replace(job).is_none();
-        let failed = self.view().filter(|_| is_first).and_then(|job| failed_task(job)?.1);
-        if let Some(position) = failed.and_then(|index| self.tasks()?.position(index)) {
+        let failed = self.view().and_then(|job| failed_task(job)?.1);
+        if is_first && let Some(position) = failed.and_then(|index| self.tasks()?.position(index)) {
             self.task = position;
         }
     }
@@ -109,7 +109,10 @@ impl JobDetail {
 
     /// The index of the element that is selected in the table.
     pub(super) fn selected_element(&self) -> Option<u32> {
-        let (first, rows) = self.elements.as_ref().filter(|_| self.lower == Lower::Elements)?;
+        if self.lower != Lower::Elements {
+            return None;
+        }
+        let (first, rows) = self.elements.as_ref()?;
         let row = self.element_cursor.selected.checked_sub(*first)?;
         Some(rows.as_ref().ok()?.elements.get(row)?.index)
     }

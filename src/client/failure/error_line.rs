@@ -84,7 +84,7 @@ pub(crate) fn find(lines: &[Line]) -> Option<LastError> {
         return Some(LastError { line, later: None });
     };
 
-    let later = last_message(&lines[at + 1..], Output::Stderr).filter(|_| !is_launched);
+    let later = if is_launched { None } else { last_message(&lines[at + 1..], Output::Stderr) };
     Some(LastError { line: with_context(&lines, at), later })
 }
 
@@ -98,15 +98,16 @@ fn last_message(lines: &[(Output, String)], stream: Output) -> Option<String> {
     lines
         .iter()
         .rfind(|(output, text)| *output == stream && is_message(text))
-        .map(|it| it.1.clone())
+        .map(|(_, text)| text.clone())
 }
 
 /// An exception with its next line or with its place, if it says too little alone.
 fn with_context(lines: &[(Output, String)], at: usize) -> String {
-    let (stream, exception) = (lines[at].0, lines[at].1.trim());
+    let stream = lines[at].0;
+    let exception = lines[at].1.trim();
     let is_own = |(output, _): &&(Output, String)| *output == stream;
-    if let Some((_, next)) =
-        lines[at + 1..].iter().find(is_own).filter(|_| exception.ends_with(':'))
+    if exception.ends_with(':')
+        && let Some((_, next)) = lines[at + 1..].iter().find(is_own)
     {
         return format!("{exception} {}", without_rank(next).trim());
     }
@@ -116,9 +117,9 @@ fn with_context(lines: &[(Output, String)], at: usize) -> String {
         Some(format!("{}, line {}", path.rsplit('/').next()?, rest.split(',').next()?))
     };
     let is_bare = !without_rank(exception).contains(':') || exception.contains("SyntaxError");
-    match lines[..at].iter().rev().filter(is_own).find_map(place).filter(|_| is_bare) {
-        Some(place) => format!("{exception} ({place})"),
-        None => exception.to_owned(),
+    match lines[..at].iter().rev().filter(is_own).find_map(place) {
+        Some(place) if is_bare => format!("{exception} ({place})"),
+        _ => exception.to_owned(),
     }
 }
 

@@ -171,7 +171,7 @@ impl Board {
         };
         let page = &rows[first..rows.len().min(first + limit)];
         let listed = first + page.len();
-        let last = page.last().filter(|_| listed < rows.len());
+        let last = if listed < rows.len() { page.last() } else { None };
         let next =
             last.map(|row| if query.sort.is_some() { [0, 0, 0, listed as u64] } else { row.key });
         Ok(JobPage {

@@ -280,7 +280,9 @@ impl History {
         let processes = self.processes(&question).await;
         self.read(move |past| {
             let mut history = NodeHistory { processes, ..curves::read(past, &question)? };
-            if let Some(job) = question.job.filter(|_| question.points > 0) {
+            if question.points > 0
+                && let Some(job) = question.job
+            {
                 history.machine = machine::curves(past, &question, job)?;
             }
             Ok(history)

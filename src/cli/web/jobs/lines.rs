@@ -64,7 +64,7 @@ async fn send(client: &Client, job: &str, to: &mpsc::Sender<Value>) -> Result<()
             frame = reader.next() => Some(frame?),
         };
         let has_ended = matches!(frame, Some(Frame::Ended(_)));
-        if let Some(frame) = frame.filter(|_| !has_ended) {
+        if !has_ended && let Some(frame) = frame {
             transcript.add(&frame);
             send_at.get_or_insert_with(|| clock::now() + GATHER);
             continue;

@@ -192,7 +192,7 @@ class Chart {
     );
     const mean = values.reduce((sum, value) => sum + value, 0) / values.length;
     const text = values.length
-      ? `${Number(mean < 10 ? mean.toPrecision(2) : mean.toFixed(0))}${this.#measure.unit}`
+      ? `${Number(mean.toFixed(mean < 10 ? 2 : 0))}${this.#measure.unit}`
       : UNKNOWN;
     const time =
       at !== undefined && h("span.muted.small", {}, `${clock(times[at] * 1000, Date.now())} `);

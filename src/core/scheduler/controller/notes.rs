@@ -14,8 +14,7 @@ use crate::model::report::Report;
 /// So many sentences about nodes fit into one note.
 const OBSTACLES_MAX: usize = 3;
 
-pub(super) const TOO_EARLY: &str =
-    "no GPUs are kept empty for it yet, because the jobs in its way may run for long";
+pub(super) const TOO_EARLY: &str = "no GPUs reserved yet";
 pub(super) const LEAST_RUN: &str =
     "it will preempt other jobs once they have had their minimum run time";
 pub(super) const NOT_WORTH: &str = "it cannot preempt other jobs yet, because it may run for \
