@@ -157,7 +157,7 @@ async fn a_node_that_hangs_is_named_and_its_values_stay() {
     let is_down = |view: &MeshView, _: &JobPage| view.nodes[1].state == NodeStatus::Down;
     let (view, page) = until(alpha, "beta is down", is_down).await;
     let node = &view.nodes[1];
-    assert!(node.is_silent && node.age_secs.is_some() && node.gpus[0].utilization == Some(0));
+    assert!(node.is_silent && node.age_secs.is_some() && node.gpus[0].memory_used_bytes.is_some());
     assert_eq!(
         (page.silent[0].name.as_str(), page.silent[0].why.as_str()),
         ("beta", "does not answer")
@@ -192,7 +192,7 @@ async fn the_history_of_a_job_is_fetched_from_its_node() {
     let ([curves], [tenure]) = (&node.curves[..], &node.tenures[..]) else { panic!("{node:#?}") };
     assert_eq!((&tenure.job, &tenure.gpus[..]), (&job, &[curves.index][..]));
     assert_eq!(curves.uuid, view.gpu_uuids[0]);
-    assert!(!curves.at.is_empty() && curves.utilization.iter().all(|it| *it == Some(0)));
+    assert!(!curves.at.is_empty() && curves.memory_used_bytes.iter().all(|it| *it == Some(0)));
     let millis = |time: &str| time.parse::<WallTime>().unwrap().0;
     assert!(millis(tenure.until.as_ref().unwrap()) - millis(&tenure.since) >= 7_000);
     mesh.stop().await.unwrap();

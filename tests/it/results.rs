@@ -512,7 +512,7 @@ fn advice(output: &Output) -> (String, Vec<String>) {
     let told = text(&output.stderr);
     let (_, advice) = told.split_once("gpuvine pull ").unwrap_or_else(|| panic!("{told}"));
     let (job, options) = advice.trim_end().split_once(" (or next time: ").unwrap();
-    (job.into(), shlex::split(options.strip_suffix(')').unwrap()).unwrap())
+    (job.into(), shlex::split(options.strip_suffix(')').expect(&told)).unwrap())
 }
 
 /// Before the fix, the hint named only the first path, such as `mlflow.db` without `mlruns/`.

@@ -186,7 +186,7 @@ async fn mistakes_teach() {
         (&["up", "--gpus", "sim:4A100"], 2, "--gpus sim:4A100: `4A100` has no `x`"),
         (&["up", "--gpus", "4xA100-80G"], 2, "use sim:4xA100-80G"),
         (&["up", "--listen", "47600"], 2, "--listen 47600: not a multiaddress"),
-        (&["up", "--peer", "gpu1:47600"], 2, "--peer gpu1:47600: not a multiaddress"),
+        (&["up", "--peer", "gpu1:ssh"], 2, "--peer gpu1:ssh: not an address"),
     ];
     for (arguments, exit, sentence) in cases {
         let output = gpuvine(alpha, arguments, b"").await;
