@@ -511,7 +511,7 @@ async fn early_results_stand_in_the_way_of_no_others() {
 fn advice(output: &Output) -> (String, Vec<String>) {
     let told = text(&output.stderr);
     let (_, advice) = told.split_once("gpuvine pull ").unwrap_or_else(|| panic!("{told}"));
-    let (job, options) = advice.trim_end().split_once(" (or next time: ").unwrap();
+    let (job, options) = advice.lines().next().unwrap().split_once(" (or next time: ").unwrap();
     (job.into(), shlex::split(options.strip_suffix(')').expect(&told)).unwrap())
 }
 
