@@ -21,6 +21,7 @@ use crate::model::time::Duration;
 use crate::runtime::environment::PATH;
 use crate::runtime::{find_program, processes};
 use crate::signals::Signals;
+use crate::spawn;
 
 /// The node on which the user types, and which is the admin of the mesh.
 const LAPTOP: &str = "laptop";
@@ -138,7 +139,9 @@ pub(crate) async fn run(args: Args, printer: &Printer) -> Result<Exit, Failure> 
 
     let exit = shell(&mesh, &args.command, &mut signals).await;
     let root = mesh.root().to_owned();
-    drop(mesh);
+    let removing = spawn::blocking(move || drop(mesh));
+    let _ =
+        Notice::new(printer, false).during(|| "removing the demo's files".into(), removing).await;
     if !printer.json && !root.exists() {
         printer.message("the demo's mesh and its files are removed");
     }

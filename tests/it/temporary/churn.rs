@@ -93,7 +93,9 @@ async fn all_jobs_succeed(servers: &[(&str, &str, &str)]) {
     }
 
     lab.laptop().start(None).await.unwrap();
-    lab.run(&format!("quietly wait $(seq -f job-%g 0 {})", JOBS - 1)).await;
+    // On a busy machine, all downloads together take longer than one command may.
+    let wait = format!("gpuvine wait -q --timeout 20s $(seq -f job-%g 0 {})", JOBS - 1);
+    while lab.run(&format!("{wait} || [ $? = 75 ]")).await.contains("--timeout has passed") {}
     let mut attempts = 0;
     for job in 0..JOBS {
         let steps = lab.run(&format!("quietly pull job-{job}; xargs <runs/{job}")).await;
