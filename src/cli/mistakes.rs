@@ -15,7 +15,8 @@ const MEANINGS: [(&str, &str); 3] = [
     // Slurm
     (
         "--port",
-        "-p makes a port of the job available here; for a partition, use --where partition=NAME",
+        "-p makes a port of the job available here; in place of a partition, choose with --gpus \
+         MODEL:N or --node NODE",
     ),
     // SkyPilot, `sh` and Python
     ("--cpus", "-c is the number of CPUs, as in Slurm; to choose a machine, use --node NAME"),

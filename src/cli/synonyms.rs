@@ -1,6 +1,8 @@
 //! Names our command or option for a word that users know from Slurm, Docker, Kubernetes, SkyPilot
 //! or systemd.
 
+use crate::model::text::printable;
+
 /// Commands that users may type, what they want to do, and the command that does it.
 const COMMANDS: &[(&str, &str, &str)] = &[
     ("stop kill abort terminate down rm delete scancel qdel bkill", "end a job", "cancel JOB"),
@@ -19,6 +21,7 @@ const COMMANDS: &[(&str, &str, &str)] = &[
     ("describe inspect info scontrol", "see the details of a job", "show JOB"),
     ("ssh bash sh salloc", "open a shell with a GPU", "shell"),
     ("ssh", "open it on a certain node", "shell --node NODE"),
+    ("ssh", "run a command on a node", "run --node NODE COMMAND"),
     ("ssh", "enter a running job", "shell JOB"),
     ("self self-update", "send a new program to all nodes", "upgrade FILE"),
     ("download fetch get results", "download the results of a job", "pull JOB"),
@@ -253,6 +256,12 @@ pub(super) fn hints(words: &[&str]) -> Vec<String> {
             return vec![format!("use `gpuvine {verb} NODE`")];
         }
         ["node" | "nodes", "add" | "join", ..] => (COMMANDS, &"add-node"),
+        ["get" | "describe", "node", node, ..] => {
+            return vec![format!(
+                "to see its GPUs and jobs, use `gpuvine top {}`",
+                printable(node)
+            )];
+        }
         ["get" | "list" | "describe", noun, ..] if LISTS.iter().any(|row| has(row.0, noun)) => {
             (LISTS, noun)
         }

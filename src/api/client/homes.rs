@@ -387,7 +387,7 @@ fn other_meaning(text: &str, is_node: bool) -> Option<String> {
              `gpuvine shell` take --node {text}"
         )),
         _ if text == "last" || text == "latest" => {
-            Some("`gpuvine why` without a job names your latest job".into())
+            Some("without a job, `gpuvine logs` and `gpuvine why` show your latest job".into())
         }
         _ if text == "all" => Some("`cancel` and `jobs` take --all".into()),
         _ => None,
