@@ -167,7 +167,14 @@ def test_an_admin_hears_what_an_older_daemon_does_not_enforce(lab):
 
     assert "--max-grace does not apply" in told("limits", "set", "ada", "--max-grace=1m")
     job = lab.run("laptop", "submit", "--no-upload", "--hold", "true").strip()
-    until("the server has it", lambda: lab.view("laptop", "show", job)["home"] == OLD, PATIENCE)
+
+    def homes():
+        """The admin's list of the mesh has the new home a moment after the laptop."""
+        socket = lab.root / "laptop-admin/gpuvine.sock"
+        curl = ["curl", "--silent", "--unix-socket", socket, "http://localhost/v1/mesh/jobs"]
+        return [listed["home"] for listed in json.loads(lab.start(curl).output())["jobs"]]
+
+    until("the server has it", lambda: homes() == [OLD], PATIENCE)
     assert f"gpuvine cancel {job}" in told("expel", "laptop")
 
 
