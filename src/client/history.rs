@@ -129,7 +129,11 @@ impl Submission {
     /// Reads the submission of a job. A file that is damaged, or that another account may have
     /// written, counts as missing.
     pub(crate) fn read(job: &str) -> Option<Self> {
-        let mut file = File::open(path_of(job).ok()?).ok()?;
+        Self::read_in(&folder(), job)
+    }
+
+    fn read_in(folder: &Path, job: &str) -> Option<Self> {
+        let mut file = File::open(path_of(folder, job).ok()?).ok()?;
         if file.metadata().ok()?.uid() != rustix::process::geteuid().as_raw() {
             return None;
         }
@@ -166,7 +170,7 @@ impl Submission {
 
     fn write(&self, job: &str) -> io::Result<()> {
         create_folder()?;
-        let path = path_of(job)?;
+        let path = path_of(&folder(), job)?;
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
         file.write_all(&cbor::encode(self))
     }
@@ -222,9 +226,9 @@ fn create_folder() -> io::Result<()> {
 }
 
 /// The id comes from another node, so it is checked before it becomes a path.
-fn path_of(job: &str) -> io::Result<PathBuf> {
+fn path_of(folder: &Path, job: &str) -> io::Result<PathBuf> {
     let id: JobId = job.parse().map_err(|_| io::Error::other("the job has no valid id"))?;
-    Ok(folder().join(id.to_string()))
+    Ok(folder.join(id.to_string()))
 }
 
 /// The ids of the jobs that have a file in a folder.
@@ -276,6 +280,6 @@ mod tests {
 
     #[test]
     fn the_id_of_a_job_cannot_name_another_file() {
-        assert!(path_of("../../.netrc").is_err());
+        assert!(path_of(&folder(), "../../.netrc").is_err());
     }
 }

@@ -1,6 +1,7 @@
 //! Which of the user's jobs wait for which, when each job stands for its latest rerun.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use super::{Submission, folder, ids_in};
 use crate::api::client::{Client, ClientError};
@@ -20,12 +21,13 @@ pub(crate) struct History {
 impl History {
     pub(crate) fn read() -> Self {
         let mut history = Self::default();
-        ids_in(&folder()).for_each(|id| history.load(id));
+        let folder = folder();
+        ids_in(&folder).for_each(|id| history.load(&folder, id));
         history
     }
 
-    fn load(&mut self, id: String) {
-        if let Some(submission) = Submission::read(&id) {
+    fn load(&mut self, folder: &Path, id: String) {
+        if let Some(submission) = Submission::read_in(folder, &id) {
             self.insert(id, submission);
         }
     }
@@ -39,7 +41,7 @@ impl History {
     /// Adds a job that this process has submitted.
     pub(crate) fn add(&mut self, id: &str) {
         self.new.insert(id.into());
-        self.load(id.into());
+        self.load(&folder(), id.into());
     }
 
     pub(crate) fn get(&self, id: &str) -> Option<&Submission> {
