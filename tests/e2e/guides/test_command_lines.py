@@ -65,7 +65,7 @@ def test_the_manual_names_only_commands_and_options_that_exist() -> None:
         if isinstance(step, Command)
         for word in unknown_words(step.line)
     ]
-    assert len(calls) > 100
+    assert len(calls) > 150
     assert [f"{page}: {word} in `{line}`" for page, line, word in calls if word] == []
 
 
