@@ -102,7 +102,7 @@ pub(crate) async fn run(
                     Ok(None) => {}
                     Err(failure) => {
                         let why = feeds::explain(client, &job.id, failure.error.message).await;
-                        state.tell(Err(format!("no shell: {why}")));
+                        state.tell(Err(anyhow::anyhow!("no shell: {why}")));
                     }
                 }
             }

@@ -24,6 +24,9 @@ const STOPPED: [i32; 3] = [124, 137, 143];
 /// How long an explanation may wait for other nodes.
 const READ_WITHIN: Duration = Duration::from_secs(2);
 
+/// How often `top` and the page ask nodes that do not answer in time.
+const LOOK_UPS_MAX: usize = 2;
+
 /// What is known about a failure besides the job's state.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Diagnosis {
@@ -36,6 +39,9 @@ pub(crate) struct Diagnosis {
     /// What the user can do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) hint: Option<String>,
+    /// Whether the job's node has not sent the output in time.
+    #[serde(skip)]
+    has_timed_out: bool,
 }
 
 impl Diagnosis {
@@ -43,7 +49,9 @@ impl Diagnosis {
     pub(crate) async fn of_output(job: &JobView, client: &Client) -> Self {
         let Some((task, part)) = failed_task(job) else { return Self::default() };
         let read = timeout(READ_WITHIN, Box::pin(last_lines(&task, LINES, client))).await;
-        let Ok(Ok((task, lines))) = read else { return Self::default() };
+        let Ok(Ok((task, lines))) = read else {
+            return Self { has_timed_out: read.is_err(), ..Self::default() };
+        };
 
         let was_stopped = task.exit_code.is_some_and(|code| STOPPED.contains(&code));
         let last_error = if was_stopped { None } else { error_line::find(&lines) };
@@ -57,7 +65,8 @@ impl Diagnosis {
             differences::hint(job, &output.join("\n"))
         };
         let last_error_of = last_error.as_ref().and(part);
-        Self { last_error: last_error.map(|error| error.to_string()), last_error_of, hint }
+        let last_error = last_error.map(|error| error.to_string());
+        Self { last_error, last_error_of, hint, has_timed_out: false }
     }
 
     /// The same, but without a known cause the hint says how to repeat the job.
@@ -69,12 +78,20 @@ impl Diagnosis {
         diagnosis
     }
 
-    /// Like [`Self::of`], but asks the home for the job. Empty if the home does not answer.
-    pub(crate) async fn look_up(id: &str, client: &Client) -> Self {
-        match timeout(READ_WITHIN, Box::pin(client.find(id))).await {
-            Ok(Ok((_, job))) => Self::of(&job, client).await,
-            _ => Self::default(),
+    /// Like [`Self::of`], for a view that is open for long: asks the home for the job, and tries
+    /// once more if a node has not answered in time. `None` if the home does not send the job.
+    pub(crate) async fn look_up(id: &str, client: &Client) -> Option<(JobView, Self)> {
+        let mut found = None;
+        for _ in 0..LOOK_UPS_MAX {
+            let Ok(job) = timeout(READ_WITHIN, Box::pin(client.find(id))).await else { continue };
+            let (_, job) = job.ok()?;
+            let diagnosis = Self::of(&job, client).await;
+            let (_, diagnosis) = found.insert((job, diagnosis));
+            if !diagnosis.has_timed_out {
+                break;
+            }
         }
+        found
     }
 
     /// The error line with its origin, such as `element 7: KeyError: 'lr'`.

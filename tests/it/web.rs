@@ -86,7 +86,7 @@ async fn all_but_the_files_of_the_page_need_the_key_of_this_start() {
     let cookie = format!("Cookie: key={}", web.key);
     let requests = ["command", "hint", "log", "files", "file?path=x", "ports"]
         .into_iter()
-        .chain(["elements", "error", "lines", "links", "search?text=x"])
+        .chain(["diagnosis", "elements", "lines", "links", "search?text=x"])
         .map(|it| format!("GET /web/jobs/{job}/{it}"))
         .collect::<Vec<_>>();
     let more = [
@@ -217,6 +217,8 @@ async fn only_a_failed_job_has_a_hint_that_names_rerun() {
         let job = submit(alpha, script).await;
         alpha.client().wait(&job).await.unwrap();
         let hint = fails.then(|| format!("to run it again: gpuvine rerun {job}"));
-        assert_eq!(web.ask(&format!("GET /web/jobs/{job}/hint")).await.json(), Value::from(hint));
+        let hint = Value::from(hint);
+        assert_eq!(web.ask(&format!("GET /web/jobs/{job}/hint")).await.json(), hint);
+        assert_eq!(web.ask(&format!("GET /web/jobs/{job}/diagnosis")).await.json()["hint"], hint);
     }
 }

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::path::Path;
 
+use anyhow::bail;
 use clap::builder::Resettable;
 use clap::{ArgMatches, Parser as _};
 
@@ -47,16 +48,16 @@ impl Args {
 }
 
 /// Parses a value of `--without`: the long name of an option, with or without its hyphens.
-fn field_of_option(typed: &str) -> Result<String, String> {
+fn field_of_option(typed: &str) -> anyhow::Result<String> {
     let name = typed.trim().trim_start_matches('-');
     let run = <run::Args as clap::Args>::augment_args(clap::Command::new("run"));
     let mut options = run.get_arguments();
     match options.find(|option| option.get_long() == Some(name)) {
         Some(_) if ["array", "detach", "file"].contains(&name) => {
-            Err(format!("a rerun keeps its --{name}; submit a new job with `gpuvine run`"))
+            bail!("a rerun keeps its --{name}; submit a new job with `gpuvine run`")
         }
         Some(option) => Ok(option.get_id().to_string()),
-        None => Err(format!("`gpuvine run` has no option --{name}")),
+        None => bail!("`gpuvine run` has no option --{name}"),
     }
 }
 

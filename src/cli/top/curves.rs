@@ -83,7 +83,7 @@ fn gib(bytes: u64) -> f64 {
 }
 
 /// Draws as many charts as fit side by side.
-pub(super) fn draw(buffer: &mut Buffer, mut area: Rect, history: Option<&Result<History, String>>) {
+pub(super) fn draw(buffer: &mut Buffer, mut area: Rect, history: Option<&anyhow::Result<History>>) {
     let known = history.and_then(|history| history.as_ref().ok());
     let mut metrics = known.map(metrics).unwrap_or_default();
     metrics.truncate((usize::from(area.width) / WIDTH_MIN).max(1));
@@ -91,7 +91,7 @@ pub(super) fn draw(buffer: &mut Buffer, mut area: Rect, history: Option<&Result<
         let silent = history.and_then(|it| it.as_ref().ok()?.silent.first());
         let told = match (history, silent) {
             (None, _) => "loading".into(),
-            (Some(Err(why)), _) => why.clone(),
+            (Some(Err(why)), _) => why.to_string(),
             (_, Some(node)) => node.to_string(),
             _ => "nothing was measured yet".into(),
         };

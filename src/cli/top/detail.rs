@@ -79,7 +79,7 @@ pub(super) fn job(buffer: &mut Buffer, mut area: Rect, state: &mut State) {
 fn job_facts(detail: &JobDetail, state: &State) -> Vec<Fact> {
     let found = match &detail.job {
         None => return Vec::new(),
-        Some(Err(why)) => return vec![("error", why.clone(), BAD)],
+        Some(Err(why)) => return vec![("error", why.to_string(), BAD)],
         Some(Ok(found)) => found,
     };
     let job = &found.job;

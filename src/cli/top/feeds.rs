@@ -4,6 +4,7 @@
 use std::future::poll_fn;
 use std::task::Poll;
 
+use anyhow::anyhow;
 use futures::channel::mpsc;
 use futures::stream::{self, LocalBoxStream};
 use futures::{SinkExt as _, StreamExt as _};
@@ -140,11 +141,8 @@ impl Feed {
                 sleep(SAMPLED_EVERY).await;
             },
             Subject::Diagnosis(id, _) => {
-                let mut diagnosis = Diagnosis::look_up(&id, &client).await;
-                if diagnosis.last_error.is_none() {
-                    // The node of the job may not have answered in time.
-                    diagnosis = Diagnosis::look_up(&id, &client).await;
-                }
+                let found = Diagnosis::look_up(&id, &client).await;
+                let diagnosis = found.map(|(_, diagnosis)| diagnosis).unwrap_or_default();
                 self.send(Update::Diagnosis(id, diagnosis)).await;
             }
             Subject::Request(id, request) => {
@@ -152,15 +150,14 @@ impl Feed {
                     Ok(done) => Ok(done),
                     Err(failure) => {
                         let why = explain(&client, &id, failure.error.message).await;
-                        Err(format!("cannot {}: {why}", request.verb()))
+                        Err(anyhow!("cannot {}: {why}", request.verb()))
                     }
                 };
                 self.send(Update::Answered(id, request, result)).await;
             }
             Subject::Elements(id, rows) => loop {
                 let listed = elements::list(&id, None, rows.clone(), &client).await;
-                let listed = listed.map_err(|error| error.to_string());
-                self.send(Update::Elements(rows.start, listed)).await;
+                self.send(Update::Elements(rows.start, listed.map_err(Into::into))).await;
                 sleep(SAMPLED_EVERY).await;
             },
             Subject::Log(id, task) => {
@@ -181,8 +178,8 @@ impl Feed {
         loop {
             let mesh = match timeout(ANSWERS_WITHIN, self.client.mesh(after)).await {
                 Ok(Ok(mesh)) => Ok(mesh),
-                Ok(Err(error)) if !error.is_temporary() => Err(error.to_string()),
-                _ => Err("the daemon does not answer".into()),
+                Ok(Err(error)) if !error.is_temporary() => Err(error.into()),
+                _ => Err(anyhow!("the daemon does not answer")),
             };
             let next_at = clock::now() + PACE;
             after = mesh.as_ref().ok().map(|mesh| mesh.version);
@@ -197,7 +194,7 @@ impl Feed {
     async fn with_jobs<T>(
         &mut self,
         request: impl AsyncFn() -> Result<T, ClientError>,
-        update: impl Fn(Result<T, String>) -> Update,
+        update: impl Fn(anyhow::Result<T>) -> Update,
     ) {
         let mut version = self.jobs_version.subscribe();
         loop {
@@ -271,9 +268,9 @@ pub(super) async fn explain(client: &Client, id: &str, error: String) -> String 
 
 /// An answer, or an error that a retry would not change. After other errors, the last answer stays
 /// on the screen.
-fn lasting<T, E>(answer: Result<Result<T, ClientError>, E>) -> Option<Result<T, String>> {
+fn lasting<T, E>(answer: Result<Result<T, ClientError>, E>) -> Option<anyhow::Result<T>> {
     match answer.ok()? {
         Err(error) if error.is_temporary() => None,
-        answer => Some(answer.map_err(|error| error.to_string())),
+        answer => Some(answer.map_err(Into::into)),
     }
 }

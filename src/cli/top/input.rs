@@ -91,7 +91,7 @@ fn on_page_key(state: &mut State, key: Key) -> Option<Action> {
     match (key, state.target()) {
         (Key::Char('?' | 'h'), _) => state.mode = Mode::Help(0),
         (Key::Char('l' | 's' | 'c' | 'r' | 'H'), None) => {
-            state.tell(Err("select a job first".into()));
+            state.tell(Err(anyhow::anyhow!("select a job first")));
         }
         (Key::Char('s'), Some(job)) => return Some(Action::Shell(job)),
         (Key::Char(letter @ ('c' | 'H' | 'r')), Some(mut job)) => {

@@ -178,7 +178,7 @@ pub(super) fn draw(buffer: &mut Buffer, mut area: Rect, state: &mut State, pane:
     if len == 0 {
         let (text, style) = match (state.list(pane), state.filter.trim(), pane) {
             (None, ..) => ("loading", FAINT),
-            (Some(Err(why)), ..) => (why.as_str(), BAD),
+            (Some(Err(why)), ..) => (&*why.to_string(), BAD),
             (_, "", Pane::Queue) => ("no job waits", FAINT),
             (_, "", _) => ("no jobs", FAINT),
             _ => ("no job matches the filter", FAINT),

@@ -62,13 +62,13 @@ impl Request {
 pub(super) struct JobDetail {
     pub(super) target: Target,
     /// `None` until the daemon has answered.
-    pub(super) job: Option<Result<MeshJob, String>>,
+    pub(super) job: Option<anyhow::Result<MeshJob>>,
     pub(super) usage: Option<String>,
     pub(super) log: Log,
     /// What the lower part of the page shows.
     pub(super) lower: Lower,
     /// The rows of the table of elements that are loaded, and the number of the first one.
-    pub(super) elements: Option<(usize, Result<Elements, String>)>,
+    pub(super) elements: Option<(usize, anyhow::Result<Elements>)>,
     pub(super) element_cursor: Cursor,
     /// Whose log it is: a position in [`Self::tasks`].
     pub(super) task: u32,
@@ -95,7 +95,7 @@ impl JobDetail {
     }
 
     /// The page opens with the log that explains a failure.
-    pub(super) fn update(&mut self, job: Result<MeshJob, String>) {
+    pub(super) fn update(&mut self, job: anyhow::Result<MeshJob>) {
         let is_first = self.job.replace(job).is_none();
         let failed = self.view().and_then(|job| failed_task(job)?.1);
         if is_first && let Some(position) = failed.and_then(|index| self.tasks()?.position(index)) {

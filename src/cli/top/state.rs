@@ -102,16 +102,16 @@ pub(super) enum Subject {
     Log(String, u32),
 }
 
-/// An answer about a [`Subject`]. Errors are text for the user.
+/// An answer about a [`Subject`]. Errors are shown to the user.
 pub(super) enum Update {
-    Mesh(Result<MeshView, String>),
-    Jobs(Pane, Result<JobPage, String>),
-    History(HistoryQuery, Result<History, String>),
-    Job(Result<MeshJob, String>),
+    Mesh(anyhow::Result<MeshView>),
+    Jobs(Pane, anyhow::Result<JobPage>),
+    History(HistoryQuery, anyhow::Result<History>),
+    Job(anyhow::Result<MeshJob>),
     Usage(String),
     Diagnosis(String, Diagnosis),
-    Answered(String, Request, Result<String, String>),
-    Elements(usize, Result<Elements, String>),
+    Answered(String, Request, anyhow::Result<String>),
+    Elements(usize, anyhow::Result<Elements>),
     LogStart(Box<Transcript>),
     Log(Frame),
     LogEnd(String),
@@ -126,8 +126,8 @@ pub(super) struct State {
     pub(super) totals: Totals,
     pub(super) rows: Vec<Row>,
     /// By [`Pane`]; that of the GPUs stays `None`.
-    lists: [Option<Result<JobPage, String>>; 4],
-    history: Option<(HistoryQuery, Result<History, String>)>,
+    lists: [Option<anyhow::Result<JobPage>>; 4],
+    history: Option<(HistoryQuery, anyhow::Result<History>)>,
     pub(super) cursors: [Cursor; 4],
     pub(super) focus: Pane,
     /// The list that the user has last used. It has the focus unless it is empty.
@@ -146,7 +146,7 @@ pub(super) struct State {
     pub(super) diagnoses: BTreeMap<String, Diagnosis>,
     /// The order of the lists of jobs: a position in [`ORDERS`].
     pub(super) order: usize,
-    message: Option<(Result<String, String>, Instant)>,
+    message: Option<(anyhow::Result<String>, Instant)>,
     colors: BTreeMap<String, u8>,
 }
 
@@ -181,7 +181,7 @@ impl State {
     }
 
     /// `None` until the daemon has answered.
-    pub(super) fn list(&self, pane: Pane) -> Option<&Result<JobPage, String>> {
+    pub(super) fn list(&self, pane: Pane) -> Option<&anyhow::Result<JobPage>> {
         self.lists[pane as usize].as_ref()
     }
 
@@ -194,7 +194,7 @@ impl State {
     }
 
     /// The history that belongs to the page.
-    pub(super) fn history(&self) -> Option<&Result<History, String>> {
+    pub(super) fn history(&self) -> Option<&anyhow::Result<History>> {
         let (query, history) = self.history.as_ref()?;
         (*query == self.history_query()).then_some(history)
     }
@@ -208,11 +208,11 @@ impl State {
     }
 
     /// Shows the result of an action for some seconds.
-    pub(super) fn tell(&mut self, message: Result<String, String>) {
+    pub(super) fn tell(&mut self, message: anyhow::Result<String>) {
         self.message = Some((message, clock::now() + MESSAGE_FOR));
     }
 
-    pub(super) fn message(&self) -> Option<&Result<String, String>> {
+    pub(super) fn message(&self) -> Option<&anyhow::Result<String>> {
         self.message.as_ref().filter(|(_, until)| clock::now() < *until).map(|(text, _)| text)
     }
 
@@ -294,7 +294,7 @@ impl State {
     pub(super) fn on_update(&mut self, update: Update) {
         match (update, &mut self.page) {
             (Update::Mesh(Ok(mesh)), _) => self.on_mesh(mesh),
-            (Update::Mesh(Err(why)), _) => self.trouble = Some(why),
+            (Update::Mesh(Err(why)), _) => self.trouble = Some(why.to_string()),
             (Update::Jobs(pane, list), _) => self.on_jobs(pane, list),
             (Update::History(query, history), _) => self.history = Some((query, history)),
             (Update::Answered(id, request, result), _) => {
@@ -333,7 +333,7 @@ impl State {
         self.cursors[Pane::Gpus as usize].follow(index, self.rows.len());
     }
 
-    fn on_jobs(&mut self, pane: Pane, list: Result<JobPage, String>) {
+    fn on_jobs(&mut self, pane: Pane, list: anyhow::Result<JobPage>) {
         let mut cursor = self.cursors[pane as usize];
         // At the top of a list without the focus, the selection stays there to show new jobs.
         let is_chosen = self.focus == pane || cursor.selected > 0;

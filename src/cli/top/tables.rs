@@ -20,7 +20,7 @@ pub(super) fn elements(buffer: &mut Buffer, mut area: Rect, detail: &mut JobDeta
     let (first, rows) = match &detail.elements {
         Some((first, Ok(rows))) => (*first, &rows.elements),
         Some((_, Err(why))) => {
-            Pen::new(buffer, area, 0).skip(1).text(why, BAD);
+            Pen::new(buffer, area, 0).skip(1).text(&why.to_string(), BAD);
             return;
         }
         None => {

@@ -181,7 +181,7 @@ fn footer(pen: &mut Pen<'_>, state: &State) {
         }
         (Mode::Help(_), _) => hints(pen, &[("esc", "close"), ("↑↓", "scroll")]),
         (Mode::Normal, Some(Ok(text))) => _ = pen.text(text, BOLD),
-        (Mode::Normal, Some(Err(text))) => _ = pen.text(text, BAD),
+        (Mode::Normal, Some(Err(error))) => _ = pen.text(&error.to_string(), BAD),
         (Mode::Normal, None) => page_hints(pen, state),
     }
 }

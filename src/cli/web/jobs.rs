@@ -8,7 +8,7 @@ mod ports;
 use axum::Router;
 use axum::extract::{Path, Query, State};
 use axum::routing::{get, post};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::answer::Refusal;
 use super::worker::Worker;
@@ -30,16 +30,16 @@ pub(super) fn routes(worker: Worker) -> Router {
     Router::new()
         .route("/web/jobs/{job}/cancel", post(cancel))
         .route("/web/jobs/{job}/command", get(command))
+        .route("/web/jobs/{job}/diagnosis", get(diagnosis))
         .route("/web/jobs/{job}/elements", get(list_elements))
-        .route("/web/jobs/{job}/error", get(error))
         .route("/web/jobs/{job}/file", get(files::read))
         .route("/web/jobs/{job}/files", get(files::list))
         .route("/web/jobs/{job}/hint", get(hint))
-        .route("/web/jobs/{job}/hold", post(hold))
+        .route("/web/jobs/{job}/hold", post(set_held::<true>))
         .route("/web/jobs/{job}/lines", get(lines::follow))
         .route("/web/jobs/{job}/links", get(lines::links))
         .route("/web/jobs/{job}/log", get(log::follow))
-        .route("/web/jobs/{job}/release", post(release))
+        .route("/web/jobs/{job}/release", post(set_held::<false>))
         .route("/web/jobs/{job}/rerun", post(rerun))
         .route("/web/jobs/{job}/search", get(lines::search))
         .with_state(worker)
@@ -61,41 +61,41 @@ async fn command(
     worker.ask(|client| async move { Ok(Json(client.find(&job).await?.1.command_line)) }).await
 }
 
-/// How to repeat a failed job on the machine on which this server runs.
-async fn hint(
-    State(worker): State<Worker>,
-    Path(job): Path<String>,
-) -> Result<Json<Option<String>>, Refusal> {
-    worker.ask(|client| async move { Ok(Json(Diagnosis::look_up(&job, &client).await.hint)) }).await
+/// What the page says about a failure.
+#[derive(Default, Serialize)]
+struct Findings {
+    /// The last error line, with the element or node that has printed it.
+    error: Option<String>,
+    /// What the user can do on the machine on which this server runs.
+    hint: Option<String>,
 }
 
-/// The last error line of a failed job.
-async fn error(
+async fn diagnosis(
     State(worker): State<Worker>,
     Path(job): Path<String>,
-) -> Result<Json<Option<String>>, Refusal> {
-    worker
-        .ask(|client| async move {
-            let (_, job) = client.find(&job).await?;
-            Ok(Json(Diagnosis::of_output(&job, &client).await.error_line(&job)))
-        })
-        .await
+) -> Result<Json<Findings>, Refusal> {
+    let diagnose = move |client| async move {
+        let Some((job, diagnosis)) = Diagnosis::look_up(&job, &client).await else {
+            return Ok(Json(Findings::default()));
+        };
+        Ok(Json(Findings { error: diagnosis.error_line(&job), hint: diagnosis.hint }))
+    };
+    worker.ask(diagnose).await
 }
 
-async fn hold(
+/// The page does not use this route, but it is released.
+async fn hint(worker: State<Worker>, job: Path<String>) -> Result<Json<Option<String>>, Refusal> {
+    Ok(Json(diagnosis(worker, job).await?.0.hint))
+}
+
+async fn set_held<const IS_HELD: bool>(
     State(worker): State<Worker>,
     Path(job): Path<String>,
 ) -> Result<Json<JobView>, Refusal> {
-    let hold = async |home: &Client, job: &str| home.hold(job).await;
-    worker.ask(move |client| async move { Ok(Json(client.at_home(&job, hold).await?)) }).await
-}
-
-async fn release(
-    State(worker): State<Worker>,
-    Path(job): Path<String>,
-) -> Result<Json<JobView>, Refusal> {
-    let release = async |home: &Client, job: &str| home.release(job).await;
-    worker.ask(move |client| async move { Ok(Json(client.at_home(&job, release).await?)) }).await
+    let change = async |home: &Client, job: &str| {
+        if IS_HELD { home.hold(job).await } else { home.release(job).await }
+    };
+    worker.ask(move |client| async move { Ok(Json(client.at_home(&job, change).await?)) }).await
 }
 
 /// Returns the id of the new job.

@@ -121,12 +121,14 @@ pub(super) async fn search(
 }
 
 /// The addresses of the job's runs in experiment trackers, which print them when they start.
+/// `is_complete` says that further output cannot add a link.
 pub(super) async fn links(
     State(worker): State<Worker>,
     Path(job): Path<String>,
-) -> Result<Json<Vec<String>>, Refusal> {
+) -> Result<Json<Value>, Refusal> {
     let find = move |client: Client| async move {
         let mut links = Vec::new();
+        let mut is_complete = true;
         for output in Output::ALL {
             let wanted = Wanted { only: Some(output), ..Wanted::default() };
             let mut reader = OutputReader::open(&client, &job, wanted).await?;
@@ -139,8 +141,9 @@ pub(super) async fn links(
                 }
             }
             add_links(&String::from_utf8_lossy(&start), &mut links);
+            is_complete &= start.len() >= LINKS_WITHIN_BYTES;
         }
-        Ok(Json(links))
+        Ok(Json(json!({ "links": links, "is_complete": is_complete })))
     };
     worker.ask(find).await
 }

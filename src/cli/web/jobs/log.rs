@@ -23,7 +23,8 @@ const PIECES_MAX: usize = 4;
 
 const LEFT_OUT: &str = "earlier output is left out; see `gpuvine logs`";
 
-/// Where to start: with the last lines, or at the `next` of a piece.
+/// Where to start: with the last lines, or at the `next` of a piece. The page sets only `follow`,
+/// but all of these parameters are released.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Start {

@@ -15,37 +15,49 @@ const LINKS_REFRESH = 15_000;
  * @param {() => Job} latest
  */
 export function followFindings(signal, latest) {
-  /** @type {(what: string, isWanted: (job: Job) => boolean) => { value?: string | null }} */
-  const followLine = (what, isWanted) =>
-    follow(
-      signal,
-      () => [latest().state, isWanted(latest())],
-      async (_, signal) =>
-        isWanted(latest()) ? api(jobPath(latest().id, what), { signal }) : null,
-    );
-  const error = followLine("error", hasErrorLine);
-  const hint = followLine("hint", (job) => hasErrorLine(job) || (job.may_access && !isActive(job)));
+  const mayHaveFailed = () =>
+    hasErrorLine(latest()) || (latest().may_access && !isActive(latest()));
+  const diagnosis = follow(
+    signal,
+    () => [latest().state, mayHaveFailed()],
+    /** @returns {Promise<{ error?: string | null, hint?: string | null }>} */
+    async (_, signal) =>
+      mayHaveFailed() ? api(jobPath(latest().id, "diagnosis"), { signal }) : {},
+  );
 
   const hasLog = () => latest().may_access && latest().started !== null;
+  /** The attempt whose output can have no further links. */
+  let searched = "";
+  const attempt = () => `${taskOf(latest())} ${latest().started}`;
   const links = follow(
     signal,
     ({ now }) => [
       hasLog(),
-      taskOf(latest()),
-      isActive(latest()) && Math.floor(now / LINKS_REFRESH),
+      attempt(),
+      isActive(latest()) && searched !== attempt() && Math.floor(now / LINKS_REFRESH),
     ],
     /** @returns {Promise<string[]>} */
-    async (_, signal) => (hasLog() ? api(jobPath(taskOf(latest()), "links"), { signal }) : []),
+    async (_, signal) => {
+      if (!hasLog()) return [];
+      const asked = attempt();
+      const found = await api(jobPath(taskOf(latest()), "links"), { signal });
+      if (found.is_complete) searched = asked;
+      return found.links;
+    },
   );
 
-  const failure = () =>
-    (error.value || hint.value) &&
-    h(
-      "div.card.failure",
-      { key: "failure", role: "region", "aria-label": "Failure" },
-      error.value && h("code", {}, error.value),
-      // The browser may be on another machine.
-      hint.value && h("p.muted", {}, `Hint: ${hint.value} (on the machine that runs gpuvine web)`),
+  const failure = () => {
+    const { error, hint } = diagnosis.value ?? {};
+    return (
+      (error || hint) &&
+      h(
+        "div.card.failure",
+        { key: "failure", role: "region", "aria-label": "Failure" },
+        error && h("code", {}, error),
+        // The browser may be on another machine.
+        hint && h("p.muted", {}, `Hint: ${hint} (on the machine that runs gpuvine web)`),
+      )
     );
+  };
   return { failure, links: () => links.value ?? [] };
 }

@@ -80,9 +80,8 @@ function errorLines(signal) {
   const lines = new Map();
   let loading = Promise.resolve();
   const load = async (/** @type {string} */ id) => {
-    const ask = () => api(jobPath(id, "error"), { signal }).catch(() => null);
-    // The node of the job may not answer in time at first.
-    lines.set(id, (await ask()) ?? (await ask()));
+    const diagnosis = await api(jobPath(id, "diagnosis"), { signal }).catch(() => null);
+    lines.set(id, diagnosis?.error ?? null);
     notify();
   };
   return (/** @type {Job} */ job) => {
