@@ -71,14 +71,10 @@ async fn wait_and_tell(
     printer: &Printer,
 ) -> Result<Exit, Failure> {
     // A mistake in a name must not hide behind the time limit, or behind a job that has ended.
-    let mut ids = Vec::new();
-    if args.any || args.timeout.is_some() {
-        for typed in &args.jobs {
-            ids.push(client.until_answered(async |client| client.find(typed).await).await?.1.id);
-        }
-    }
+    let found = try_join_all(args.jobs.iter().map(|typed| find(client, typed))).await?;
+    let ids: Vec<String> = found.iter().map(|(_, job)| job.id.clone()).collect();
 
-    let mut ends = std::pin::pin!(ends(args, client));
+    let mut ends = std::pin::pin!(ends(args, found, client));
     let (typed, jobs): (Vec<&String>, Vec<JobView>) = tokio::select! {
         biased;
         ends = &mut ends => ends?.into_iter().unzip(),
@@ -122,16 +118,17 @@ async fn wait_and_tell(
 /// Waits for all jobs, or with `--any` for the first one. Returns each with its typed name.
 async fn ends<'a>(
     args: &'a Args,
+    found: Vec<(Client, JobView)>,
     client: &Client,
 ) -> Result<Vec<(&'a String, JobView)>, ClientError> {
-    let wait = |typed: &'a String| {
-        Box::pin(async move { ended(client, typed).await.map(|job| (typed, job)) })
-    };
+    let waits = args.jobs.iter().zip(found).map(|(typed, (home, job))| {
+        Box::pin(async move { end_of(client, home, job).await.map(|job| (typed, job)) })
+    });
     if args.any {
         // The command line has at least one job.
-        return Ok(vec![select_all(args.jobs.iter().map(wait)).await.0?]);
+        return Ok(vec![select_all(waits).await.0?]);
     }
-    join_all(args.jobs.iter().map(wait)).await.into_iter().collect()
+    join_all(waits).await.into_iter().collect()
 }
 
 fn lines(jobs: &[JobView]) -> String {
@@ -151,9 +148,21 @@ pub(super) fn lacks_results(job: &JobView) -> bool {
 /// Waits for the end of a job, and for its results if they are on their way. Also across restarts
 /// of its home and of this node's daemon.
 pub(super) async fn ended(client: &Client, job: &str) -> Result<JobView, ClientError> {
-    // From here on its id, because a name may mean another job later.
-    let find = async |client: &Client| client.find(job).await;
-    let (mut home, mut job) = client.until_answered(find).await?;
+    let (home, job) = find(client, job).await?;
+    end_of(client, home, job).await
+}
+
+/// Returns the home of a job, and the job.
+async fn find(client: &Client, typed: &str) -> Result<(Client, JobView), ClientError> {
+    client.until_answered(async |client| client.find(typed).await).await
+}
+
+/// Uses only the id of the job, because its name may mean another job later.
+async fn end_of(
+    client: &Client,
+    mut home: Client,
+    mut job: JobView,
+) -> Result<JobView, ClientError> {
     let mut answered = clock::now();
     let mut results_pause = RESULTS_PAUSE / 16;
     while !job.state.is_ended() || is_downloading(&job) {
