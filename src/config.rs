@@ -297,13 +297,15 @@ impl Default for Config {
     }
 }
 
-/// Default listen addresses. The port is fixed, so that addresses stay valid after a restart.
-const LISTEN: [&str; 4] = [
-    "/ip4/0.0.0.0/tcp/47600",
-    "/ip4/0.0.0.0/udp/47600/quic-v1",
-    "/ip6/::/tcp/47600",
-    "/ip6/::/udp/47600/quic-v1",
-];
+/// The port on which a daemon listens by default. It is fixed, so that addresses stay valid after a
+/// restart.
+pub(crate) const DEFAULT_PORT: u16 = 47_600;
+
+/// The addresses of all interfaces with this port, for TCP and QUIC.
+fn all_addresses(port: u16) -> Vec<String> {
+    let of = |ip| [format!("{ip}/tcp/{port}"), format!("{ip}/udp/{port}/quic-v1")];
+    ["/ip4/0.0.0.0", "/ip6/::"].map(of).concat()
+}
 
 impl Paths {
     /// Determines the paths from the options `--dir` and `--socket`, the environment and defaults.
@@ -370,7 +372,7 @@ impl Config {
             config.listen = options.listen;
         }
         if config.listen.is_empty() {
-            config.listen = LISTEN.map(str::to_owned).to_vec();
+            config.listen = all_addresses(DEFAULT_PORT);
         }
         if !options.peers.is_empty() {
             config.peers = options.peers;
@@ -396,8 +398,8 @@ impl Config {
 
     /// Lets the system choose the ports, unless the operator has chosen others than the default.
     pub(crate) fn listen_on_any_port(&mut self) {
-        if self.listen == LISTEN {
-            self.listen = LISTEN.map(|address| address.replace("/47600", "/0")).to_vec();
+        if self.listen == all_addresses(DEFAULT_PORT) {
+            self.listen = all_addresses(0);
         }
     }
 
@@ -484,7 +486,7 @@ mod tests {
             kill_grace: Duration::from_secs(120),
             keep_user_bytes: Some(7),
             labels: labels.into(),
-            listen: LISTEN.map(str::to_owned).to_vec(),
+            listen: all_addresses(DEFAULT_PORT),
             ..Config::default()
         };
         assert_eq!(config, wanted);

@@ -5,6 +5,7 @@ use std::fs;
 use super::{Finding, Machine, block_on, output};
 use crate::api::maintenance::Reach;
 use crate::api::messages::list;
+use crate::config::DEFAULT_PORT;
 use crate::daemon::mesh::reach::{answers_at, socket_address};
 use crate::net::is_taken;
 
@@ -48,7 +49,8 @@ pub(super) fn check(machine: &Machine) -> Vec<Finding> {
 }
 
 fn port(addresses: &[String]) -> u16 {
-    addresses.iter().find_map(|address| socket_address(address)).map_or(47_600, |it| it.port())
+    let address = addresses.iter().find_map(|address| socket_address(address));
+    address.map_or(DEFAULT_PORT, |address| address.port())
 }
 
 /// The firewall of this machine if it is a known one, and the command that opens a port in it.

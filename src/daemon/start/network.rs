@@ -1,7 +1,7 @@
 //! Starts the network of a daemon.
 
 use super::identity::Identity;
-use crate::config::Config;
+use crate::config::{Config, DEFAULT_PORT};
 use crate::daemon::mesh::admission::AdmissionPolicy;
 use crate::model::limits::RELAYED_MAX;
 use crate::net;
@@ -11,9 +11,6 @@ use libp2p::multiaddr::Protocol;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::mpsc;
-
-/// The port on which a daemon listens by default.
-const DEFAULT_PORT: u16 = 47_600;
 
 pub(super) fn network(
     config: &Config,
