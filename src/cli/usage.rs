@@ -9,7 +9,7 @@ use super::exit::{Exit, Failure};
 use super::output::{Narrow, Printer};
 use crate::api::client::Client;
 use crate::api::history::{Usage, UsageBy, UsageQuery, UsageRow};
-use crate::api::messages;
+use crate::api::{GpuView, messages};
 use crate::client::when;
 use crate::clock;
 use crate::model::text::{NAME_RULE, is_name, printable};
@@ -103,7 +103,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         owner: args.user.clone(),
         ..UsageQuery::default()
     };
-    let usage = match args.by {
+    let mut usage = match args.by {
         By::Day => by_day(client, query, since, end).await?,
         _ => client.usage(&query).await?,
     };
@@ -114,6 +114,9 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     if args.csv {
         return printer.line(&to_csv(&usage, args.by).map_err(io::Error::other)?);
     }
+    if args.by == By::Model && !printer.json {
+        mark_simulated(&mut usage.rows, &client.gpus().await?);
+    }
     let reserved = (!usage.reservations.is_empty())
         .then(|| super::reserve::table(&usage.reservations, printer));
     let used = match (usage.rows.is_empty(), &args.user) {
@@ -123,6 +126,20 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         (true, Some(user)) => format!("no job of `{user}` had GPUs from {from} to {to}"),
     };
     printer.value(&usage, |_| [used].into_iter().chain(reserved).collect::<Vec<_>>().join("\n\n"))
+}
+
+/// Calls a model simulated if all GPUs of that model in the mesh are. The rows have no UUIDs.
+fn mark_simulated(rows: &mut [UsageRow], gpus: &[GpuView]) {
+    for row in rows {
+        let of_model = gpus.iter().filter(|gpu| gpu.model == row.key);
+        let names: Vec<String> =
+            of_model.map(|gpu| messages::gpu_model(&gpu.uuid, &gpu.model)).collect();
+        if !names.contains(&row.key)
+            && let Some(name) = names.into_iter().next()
+        {
+            row.key = name;
+        }
+    }
 }
 
 /// Asks once for each part of the period between two changes of daylight saving time: the nodes

@@ -129,6 +129,8 @@ async fn usage_is_what_the_tasks_measured_across_a_restart_and_a_lost_home() {
     let table = desk.output(&["usage"]).await.unwrap();
     let first: Vec<_> = table.lines().filter_map(|line| line.split(' ').next()).collect();
     assert_eq!(first, ["USER", "alice", "bob", "(total)"], "{table}");
+    let table = desk.output(&["usage", "--by", "model"]).await.unwrap();
+    assert!(table.contains("\nsimulated A100"), "{table}");
     mesh.stop().await.unwrap();
 }
 
