@@ -91,10 +91,21 @@ pub fn pids() -> impl Iterator<Item = u32> {
 fn belongs(pid: u32, root: &Path) -> bool {
     let root = root.as_os_str().as_bytes();
     let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let named = command.windows(root.len()).any(|part| part == root) && !is_user(&command, root);
+    let named = contains(&command, root) && !is_user(&command, root);
     let inside = fs::read_link(format!("/proc/{pid}/cwd"))
         .is_ok_and(|cwd| cwd.as_os_str().as_bytes().starts_with(root));
-    named || inside
+    named || inside || is_pause_of_podman(pid, root)
+}
+
+/// The first podman of an account without root leaves a process that keeps its namespace for ever.
+/// Only the variables of that process show which command has started it.
+fn is_pause_of_podman(pid: u32, root: &[u8]) -> bool {
+    let variables = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+    contains(&variables, b"_PODMAN_PAUSE=") && contains(&variables, root)
+}
+
+fn contains(bytes: &[u8], part: &[u8]) -> bool {
+    bytes.windows(part.len()).any(|window| window == part)
 }
 
 /// Whether a command line is a user's `gpuvine` command and not a daemon. Such a command reports
@@ -117,7 +128,24 @@ pub fn parent(pid: u32) -> Option<(u32, bool)> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read as _;
+    use std::process::{Command, Stdio};
+
     use super::*;
+
+    #[test]
+    fn only_the_pause_process_of_podman_belongs_to_a_folder_by_its_variables() {
+        let root = Path::new("/gpuvine-of-this-test");
+        for (variable, is_found) in [("_PODMAN_PAUSE", true), ("OTHER", false)] {
+            let mut shell = Command::new("sh");
+            shell.args(["-c", "echo; read -r line"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+            let mut shell = shell.env(variable, "1").env("XDG_CACHE_HOME", root).spawn().unwrap();
+            shell.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+
+            assert_eq!(belonging(root).contains(&shell.id()), is_found, "{variable}");
+            shell.wait().unwrap();
+        }
+    }
 
     #[test]
     fn a_users_call_is_told_from_a_daemon_and_its_supervisors() {
