@@ -252,7 +252,8 @@ async fn a_result_that_the_user_has_edited_is_not_deleted_at_the_end() {
 #[deadline::test]
 async fn results_of_an_earlier_job_are_not_taken_for_deleted_files() {
     let mut desk = Desk::new(&[("code", "1"), ("state", "1")]).await;
-    let first = desk.submit(&[], "printf e > made; printf e > state").await;
+    // Without `--no-auto`, `made` could arrive here while the next job is submitted.
+    let first = desk.submit(&["--no-auto"], "printf e > made; printf e > state").await;
     desk.start(&["--after", &first]).await;
     desk.write("code", "2");
     assert_eq!(desk.sync(&[]).await, json!([1, 0, []]));
