@@ -18,7 +18,7 @@ jobs:
           fetch-depth: 0
       - run: rustup update stable && cargo install --locked cargo-semver-checks
       # Without `minor`, a step from 0.2 to 0.3 would be allowed to break anything.
-      - run: cargo semver-checks -p gpuvine --baseline-rev 17b0b378 --release-type minor
+      - run: cargo semver-checks -p gpuvine --baseline-rev 82c8a0c3 --release-type minor
   packages:
     strategy:
       matrix:

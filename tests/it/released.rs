@@ -107,7 +107,7 @@ async fn a_history_of_0_3_repeats_a_failed_element_and_the_job_after_it() {
     let mut mesh = opened("17b0b378").await;
     let node = &mesh.nodes[0];
     // With their stored times, the submissions would expire some day.
-    unpack("history-17b0b378", mesh.root(), &["--touch"]).await;
+    unpack("records-17b0b378", mesh.root(), &["--touch"]).await;
 
     let mut rerun = node.gpuvine(&["rerun", "sweep", "-e", "MENDED=yes"]);
     let output = call(rerun.env("XDG_STATE_HOME", mesh.root()), b"").await.unwrap();
