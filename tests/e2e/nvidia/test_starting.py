@@ -1,0 +1,38 @@
+"""A daemon starts while the driver is slow or broken."""
+
+from machine import REPORT
+from mesh import until
+from server import PATIENCE, seen_by_all
+
+
+def test_gpus_are_broken_while_cuda_does_not_start(new_server, machine):
+    server = new_server
+
+    def all_name_the_error():
+        return all("cuInit returns 999" in (gpu["why"] or "") for gpu in server.gpus())
+
+    with machine.fault("broken-uvm"):
+        server.start_daemon()
+        server.until_gpus_are(["broken"] * 4)
+        until("the probe has failed", all_name_the_error, PATIENCE)
+        assert server.nvidia_smi("-L").count("UUID") == 4
+
+    server.until_gpus_are(["free"] * 4)
+    job = server.run(4, "/usr/bin/python3", REPORT)
+    assert server.report_of(job) == seen_by_all(server.uuids())
+
+
+def test_a_job_waits_for_a_driver_that_starts_slowly(new_server, machine):
+    server = new_server
+    with machine.starting_gpus():
+        server.start_daemon()
+        job = server.run(4, "/usr/bin/python3", REPORT)
+
+        # The driver starts only after the daemon has stopped waiting for its first answer.
+        server.daemons["server"].until_printed("the GPU driver has not responded")
+        # The controller has considered the job when a later job has run.
+        server.run(0, "true").output()
+        assert job.popen.poll() is None, job
+
+    assert server.report_of(job) == seen_by_all(server.uuids())
+    assert job.wait() == 0, job
