@@ -1,8 +1,14 @@
 """A daemon starts while the driver is slow or broken."""
 
+import contextlib
+import subprocess
+
 from machine import REPORT
 from mesh import until
 from server import PATIENCE, seen_by_all
+
+# The seconds that the driver of a large server needs without persistence mode.
+SLOW_START = 20
 
 
 def test_gpus_are_broken_while_cuda_does_not_start(new_server, machine):
@@ -28,10 +34,9 @@ def test_a_job_waits_for_a_driver_that_starts_slowly(new_server, machine):
         server.start_daemon()
         job = server.run(4, "/usr/bin/python3", REPORT)
 
-        # The driver starts only after the daemon has stopped waiting for its first answer.
-        server.daemons["server"].until_printed("the GPU driver has not responded")
-        # The controller has considered the job when a later job has run.
-        server.run(0, "true").output()
+        # This time is the imitated fault. The wait ends early if the job is rejected.
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            job.popen.wait(SLOW_START)
         assert job.popen.poll() is None, job
 
     assert server.report_of(job) == seen_by_all(server.uuids())
