@@ -344,4 +344,24 @@ mod tests {
         assert_eq!(reader.has_arrived("a"), Some(true));
         assert_eq!(reader.common(b"file", "a"), Some((deleted, Writer::Later)));
     }
+
+    #[test]
+    fn an_index_of_0_4_is_read_whole() {
+        let folder = tempfile::tempdir().unwrap();
+        let archive =
+            concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/records-82c8a0c3.tar.gz");
+        let mut tar = std::process::Command::new("tar");
+        assert!(tar.args(["-xzf", archive, "-C"]).arg(folder.path()).status().unwrap().success());
+
+        let file = folder.path().join("gpuvine-results/975f58c872595b317de2eb7b19fc9647");
+        let index = ResultIndex::at(file);
+        let unasked = index.unasked();
+        let [(path, common)] = &unasked[..] else { panic!("{unasked:?}") };
+        assert_eq!((&path[..], &*common.job), (&b"loss.txt"[..], "db0s6y82skzv"));
+        assert_eq!(common.content, Some((crate::content::hash(b"0.25\n"), 5)));
+
+        let known = index.known.lock();
+        let arrived: Vec<bool> = known.jobs.values().map(|(_, job)| job.has_arrived).collect();
+        assert_eq!((known.records, arrived), (7, vec![true, false, false, true]));
+    }
 }

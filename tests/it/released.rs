@@ -3,6 +3,7 @@
 mod program_3df14bfa;
 mod program_5792daa2;
 mod program_7a481795;
+mod records;
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -103,11 +104,28 @@ async fn a_state_folder_of_0_3_opens_whole() {
 }
 
 #[deadline::test]
-async fn a_history_of_0_3_repeats_a_failed_element_and_the_job_after_it() {
-    let mut mesh = opened("17b0b378").await;
+async fn a_state_folder_of_0_4_opens_whole() {
+    check_all_kinds_of_job(&Stored {
+        commit: "82c8a0c3",
+        reservation_id: "85d04bb5",
+        reserved_from: "2027-01-04T21:43:07.985Z",
+        preemption: "preempted by a job of ada",
+    })
+    .await;
+}
+
+#[deadline::test]
+async fn a_released_history_repeats_a_failed_element_and_the_job_after_it() {
+    for commit in ["17b0b378", "82c8a0c3"] {
+        check_history(commit).await;
+    }
+}
+
+async fn check_history(commit: &str) {
+    let mut mesh = opened(commit).await;
     let node = &mesh.nodes[0];
     // With their stored times, the submissions would expire some day.
-    unpack("records-17b0b378", mesh.root(), &["--touch"]).await;
+    unpack(&format!("records-{commit}"), mesh.root(), &["--touch"]).await;
 
     let mut rerun = node.gpuvine(&["rerun", "sweep", "-e", "MENDED=yes"]);
     let output = call(rerun.env("XDG_STATE_HOME", mesh.root()), b"").await.unwrap();
