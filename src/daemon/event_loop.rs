@@ -172,6 +172,7 @@ impl EventLoop {
                 Next::Deadline => self.on_deadline(),
             }
         }
+        self.keep_peers();
         self.input(Input::Leave);
         // The swarm may be waiting for room in this queue; it could not handle the stop.
         drop(events);
@@ -278,6 +279,10 @@ impl EventLoop {
             Effect::Ledger(effect) => self.answer(effect),
             Effect::MeshChanged => {
                 self.changed();
+                // A new member is stored at once, because it may be gone when the delay is over.
+                if self.members.lacks_member(self.node.directory()) {
+                    self.keep_peers();
+                }
                 self.keep_at = earliest([self.keep_at, Some(clock::now() + KEEP_AFTER)]);
             }
             Effect::Send(to, message) => net.send(to, message),

@@ -44,6 +44,16 @@ impl Members {
         self.0.values().map(|written| written.report.clone()).collect()
     }
 
+    /// Whether a living member has never been written, although there is room for it.
+    pub(crate) fn lacks_member(&self, directory: &Directory) -> bool {
+        let is_new = |(node, entry): (NodeId, &Entry)| {
+            !self.0.contains_key(&node)
+                && entry.is_alive()
+                && !directory.platforms().is_temporary(node)
+        };
+        self.0.len() < PEERS_MAX && directory.iter().any(is_new)
+    }
+
     /// The members that have to be written now.
     pub(crate) fn unwritten(
         &mut self,
@@ -148,6 +158,17 @@ mod tests {
         assert_eq!(write(&directory, 48), 0);
         tell(&mut directory, Report { gpus: Vec::new(), ..owner(4) }, 1);
         assert_eq!(write(&directory, 24), 1);
+    }
+
+    #[test]
+    fn a_member_is_due_at_once_only_the_first_time() {
+        let (mut directory, mut members) = (Directory::new(), Members::default());
+        tell(&mut directory, report(1, Vec::new()), 1);
+        assert!(members.lacks_member(&directory));
+
+        members.unwritten(&directory, Instant::ZERO, WallTime(0));
+        tell(&mut directory, Report { version: Version(9), ..report(1, Vec::new()) }, 1);
+        assert!(!members.lacks_member(&directory));
     }
 
     /// Before the fix, no new members were stored after the first 1,024.
