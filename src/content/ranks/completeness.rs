@@ -1,8 +1,10 @@
 //! Finds the checkpoints in which the part of a node is missing, or is that of another step. Does
 //! no I/O.
 //!
-//! `torch.distributed.checkpoint` says that itself, because it writes `.metadata` last. For other
-//! formats, a checkpoint is compared with its neighbours, and the nodes with each other.
+//! `torch.distributed.checkpoint` says that itself, because it writes `.metadata` last. With
+//! `use_collectives=False`, each rank writes `__RANK.metadata` only for its own part. Such a
+//! checkpoint, like one of another format, is compared with its neighbours, and the nodes with each
+//! other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +20,9 @@ const MEASURABLE: i64 = 2 * SECOND;
 
 /// Nodes that have written within this time have written the same step.
 const SAME_STEP: i64 = SECOND / 2;
+
+/// How the name of the file ends that `torch.distributed.checkpoint` writes last.
+const METADATA: &[u8] = b".metadata";
 
 /// Numbered files are statistics, not shards, if another file is so many times larger.
 const NEGLIGIBLE: u64 = 10;
@@ -224,13 +229,25 @@ impl<'a> Checkpoint<'a> {
         self.written.iter().filter(|file| file.name.ends_with(b".distcp"))
     }
 
-    /// Each shard of PyTorch, with the `.metadata` beside it if this attempt has written that.
+    /// Each shard of PyTorch, with the metadata for it if this attempt has written that.
     fn with_metadata(&self) -> Vec<(&Written<'a>, Option<&Written<'a>>)> {
-        let all = self.written.iter().filter(|file| split(file.name).1 == b".metadata");
-        let by_folder: BTreeMap<_, _> = all.map(|file| (split(file.name).0, file)).collect();
-        self.torch_shards()
-            .map(|shard| (shard, by_folder.get(split(shard.name).0).copied()))
-            .collect()
+        let all = self.written.iter().filter(|file| file.name.ends_with(METADATA));
+        let by_name: BTreeMap<&[u8], _> = all.map(|file| (file.name, file)).collect();
+        let metadata_of = |shard: &Written<'_>| {
+            // A shard is named `__RANK_NUMBER.distcp`.
+            let name = split(shard.name).1;
+            let folder = &shard.name[..shard.name.len() - name.len()];
+            let rank = name.iter().rposition(|byte| *byte == b'_').map_or(name, |end| &name[..end]);
+            let names = [rank, b""].map(|start| [folder, start, METADATA].concat());
+            names.iter().find_map(|name| by_name.get(&name[..]).copied())
+        };
+        self.torch_shards().map(|shard| (shard, metadata_of(shard))).collect()
+    }
+
+    /// Whether one `.metadata` describes the shards of all ranks.
+    fn has_common_metadata(&self) -> bool {
+        self.torch_shards().next().is_some()
+            && self.written.iter().any(|file| split(file.name).1 == METADATA)
     }
 
     /// Whether some nodes have written their share of the files, and others nothing. `model` is
@@ -244,8 +261,14 @@ impl<'a> Checkpoint<'a> {
             };
             return is_shard(folder) || groups.iter().flatten().any(is_part);
         }
-        if self.torch_shards().next().is_some() {
-            return self.with_metadata().iter().any(|(_, metadata)| metadata.is_none());
+        let shards: Vec<&Written<'_>> = self.torch_shards().collect();
+        if !shards.is_empty() {
+            let lacks_metadata = self.with_metadata().iter().any(|(_, found)| found.is_none());
+            // A rank that has not begun leaves no trace. Only other nodes and steps can tell.
+            let expected = model.map_or(&self.given, |model| &model.all).names.keys();
+            let expected = expected.filter(|name| name.ends_with(b".distcp")).count();
+            let lacks_rank = last_writes(&shards).len() < job.nodes || shards.len() < expected;
+            return lacks_metadata || lacks_rank && !self.has_common_metadata();
         }
         if model.is_none() && self.given.names.is_empty() && is_step(folder) {
             // In DeepSpeed and Megatron, only one of several data-parallel ranks writes `mp_rank`.
@@ -273,13 +296,14 @@ impl<'a> Checkpoint<'a> {
             return true;
         }
 
-        if self.torch_shards().next().is_some() {
-            return self.with_metadata().iter().any(|(shard, metadata)| {
-                metadata.is_some_and(|metadata| {
-                    let tolerance = if shard.rank == metadata.rank { 0 } else { MEASURABLE };
-                    shard.modified > metadata.modified.saturating_add(tolerance)
-                })
-            });
+        let has_newer_shard = self.with_metadata().iter().any(|(shard, metadata)| {
+            metadata.is_some_and(|metadata| {
+                let tolerance = if shard.rank == metadata.rank { 0 } else { MEASURABLE };
+                shard.modified > metadata.modified.saturating_add(tolerance)
+            })
+        });
+        if has_newer_shard || self.has_common_metadata() {
+            return has_newer_shard;
         }
 
         // A node that is one save behind has written a whole interval before the others, and

@@ -102,6 +102,19 @@ fn a_checkpoint_of_torch_is_whole_if_its_metadata_is_the_last_file() {
 }
 
 #[test]
+fn a_checkpoint_without_collectives_is_whole_if_each_rank_has_its_own_metadata() {
+    let part =
+        |rank: u8, time: u8| format!("d/__{rank}.metadata@{time} d/__{rank}_0.distcp@{time}");
+    let (first, second) = (part(0, 99), part(1, 99));
+    check(Failed, "", [&first, &second], &format!("{first} {second}"));
+
+    check(Failed, "", [&first, ""], "~d");
+    check(Failed, "", [&first, "d/__1_0.distcp@99"], "~d");
+    check(Failed, "", [&first, "d/__1.metadata@70 d/__1_0.distcp@99"], "~d");
+    check(Failed, "", [&first, &part(1, 70)], "~d");
+}
+
+#[test]
 fn a_wrong_clock_does_not_look_like_another_step() {
     let mut behind = part("", "d/s1@70");
     behind.listing.appendix.rank.as_mut().unwrap().now -= 29 * SECOND;
