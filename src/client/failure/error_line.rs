@@ -10,14 +10,18 @@ use crate::model::text::shorten;
 const SHOWN_MAX: usize = 300;
 
 /// Parts of exceptions that only say that another process has failed.
-const CONSEQUENCES: [&str; 8] = [
+const CONSEQUENCES: [&str; 12] = [
     "CalledProcessError",
     "ChildFailedError",
     "DistBackendError",
     "DistNetworkError",
+    "Engine core initialization failed",
+    "Engine process failed to start",
+    "EngineDeadError",
     "ProcessExitedException",
     "ProcessRaisedException",
     "SignalException",
+    "WorkerProc initialization failed",
     " by peer",
 ];
 
@@ -66,7 +70,7 @@ impl fmt::Display for LastError {
 
 pub(crate) fn find(lines: &[Line]) -> Option<LastError> {
     let mut lines: Vec<(Output, String)> =
-        lines.iter().map(|line| (line.output, line.plain())).collect();
+        lines.iter().map(|line| (line.output, without_process(&line.plain()).to_owned())).collect();
     lines.retain(|(_, text)| text.contains(char::is_alphanumeric));
 
     // The summary of a launcher hides what its processes have printed before.
@@ -127,6 +131,21 @@ pub(crate) fn shortened(line: String) -> String {
     shorten(line, SHOWN_MAX)
 }
 
+/// A line without the starts that vLLM and Ray give the output of their processes, such as
+/// `(Worker_TP0 pid=245) ERROR 01-04 12:00:00 [core.py:718] `.
+fn without_process(line: &str) -> &str {
+    let mut rest = line;
+    while let Some((start, after)) = rest.strip_prefix('(').and_then(|inner| inner.split_once(") "))
+        && start.contains(" pid=")
+    {
+        rest = after;
+    }
+    match rest.strip_prefix("ERROR ").and_then(|logged| logged.split_once("] ")) {
+        Some((start, after)) if start.contains(".py:") => after,
+        _ => rest,
+    }
+}
+
 /// A line without the start that torch gives the errors of a rank, such as `[rank0]: `.
 fn without_rank(line: &str) -> &str {
     line.strip_prefix('[').and_then(|rest| rest.split_once("]: ")).map_or(line, |(_, rest)| rest)
@@ -185,5 +204,21 @@ mod tests {
             assert_eq!(found(stderr, stdout).as_deref(), Some(expected));
         }
         assert_eq!(found("\n", "----\n"), None);
+    }
+
+    #[test]
+    fn the_cause_is_found_behind_the_names_of_vllms_processes() {
+        let cause = "torch.OutOfMemoryError: CUDA out of memory. Tried to allocate 896.00 MiB.";
+        let summary = "RuntimeError: Engine core initialization failed. See root cause above.";
+        let of_worker = "Exception: WorkerProc initialization failed due to an exception";
+        for (stderr, stdout) in [
+            (format!("(EngineCore_DP0 pid=245) {cause}\n{summary}\n"), String::new()),
+            (
+                format!("(EngineCore pid=2) {of_worker}\n(APIServer pid=1) {summary}\n"),
+                format!("\x1b[0;36m(Worker pid=3)\x1b[0m ERROR 01-04 12:00:00 [a.py:7] {cause}\n"),
+            ),
+        ] {
+            assert_eq!(found(&stderr, &stdout).as_deref(), Some(cause));
+        }
     }
 }

@@ -7,8 +7,8 @@ use crate::model::card::is_amd;
 use crate::model::gpu_spec::GpuSpec;
 use crate::model::order::Order as _;
 
-/// What CUDA, PyTorch, JAX, TensorFlow, CuPy and llama.cpp print, in lower case.
-const SIGNS: [&str; 11] = [
+/// What CUDA, PyTorch, JAX, TensorFlow, CuPy, llama.cpp and vLLM print, in lower case.
+const SIGNS: [&str; 12] = [
     "cublas_status_alloc_failed",
     "cuda error: out of memory",
     "cuda out of memory",
@@ -17,6 +17,7 @@ const SIGNS: [&str; 11] = [
     "cudamalloc failed: out of memory",
     "cupy.cuda.memory.outofmemoryerror",
     "hip out of memory",
+    "no available memory for the cache blocks",
     "oom when allocating tensor",
     "resource_exhausted: out of memory",
     "resourceexhaustederror",
