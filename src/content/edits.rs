@@ -15,7 +15,7 @@ use std::sync::Arc;
 use serde_bytes::ByteBuf;
 
 use self::editor::Editor;
-pub(crate) use self::git_index::show_edits;
+pub(crate) use self::git_index::{FileState, show_edits, unmarked};
 pub(crate) use self::returned::{Returned, note_returned};
 use self::staging::Staging;
 use super::copy::copied_as;

@@ -1,8 +1,9 @@
-//! Lets git in a job see the files that edits have changed.
+//! Lets git in a job see the files that have changed, by rewriting the entries of its index.
 //!
-//! The index that a job gets marks unchanged files as "assume unchanged". If an edited file kept
-//! that mark, an experiment tracker would record the edited code as a clean commit. The daemon must
-//! not run git in the folder of a task, so this module clears the mark itself.
+//! Git never compares a file that is marked "assume unchanged". The client replaces that mark with
+//! the time and the size of each file that it sends. Clients before 0.5 leave the marks, so the
+//! daemon clears those of edited files: an experiment tracker would otherwise record the edited
+//! code as a clean commit. The daemon must not run git in the folder of a task.
 //! `man gitformat-index` describes the format.
 
 use std::collections::BTreeSet;
@@ -30,10 +31,22 @@ const HEADER: usize = 12;
 const METADATA: usize = 40;
 const HASHES: [usize; 2] = [20, 32];
 
+/// Where the metadata has the seconds of the modification time, and the size.
+const MODIFIED_AT: usize = 8;
+const SIZE_AT: usize = 36;
+
 /// Parts of the flags of an entry.
 const ASSUME_UNCHANGED: u16 = 0x8000;
 const HAS_MORE_FLAGS: u16 = 0x4000;
 const PATH_LENGTH: u16 = 0x0fff;
+
+/// What git compares to notice a change. Each number has only its lowest 32 bits. With the default
+/// values, git compares the content.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct FileState {
+    pub(crate) modified_secs: u32,
+    pub(crate) size: u32,
+}
 
 /// Clears the marks of edited paths in the project's repository and its submodules. Blocks.
 /// `owner` is the user and the group of the task, if those are not the daemon's.
@@ -65,7 +78,7 @@ fn rewrite(
         return Err(io::ErrorKind::FileTooLarge.into());
     }
     let is_edited = |path: &[u8]| edited.contains(join(repository, path).as_slice());
-    let Some(index) = HASHES.into_iter().find_map(|hash| unmarked(&index, hash, is_edited)) else {
+    let Some(index) = unmarked(&index, &|path| is_edited(path).then(FileState::default)) else {
         return Ok(());
     };
     best_effort::unlink(&folder, NEW_INDEX);
@@ -73,9 +86,16 @@ fn rewrite(
     Ok(renameat(&folder, NEW_INDEX, &folder, INDEX)?)
 }
 
-/// An index without the marks of the edited paths. `None` if they have no marks, or if the index
-/// has another format or another length of hashes.
-fn unmarked(index: &[u8], hash: usize, is_edited: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
+/// Returns the state of a path whose mark is to be cleared.
+type StateOf<'a> = &'a dyn Fn(&[u8]) -> Option<FileState>;
+
+/// An index in which some paths have their states and no marks. `None` if that changes nothing, or
+/// if the index has another format.
+pub(crate) fn unmarked(index: &[u8], state_of: StateOf<'_>) -> Option<Vec<u8>> {
+    HASHES.into_iter().find_map(|hash| unmarked_with_hash(index, hash, state_of))
+}
+
+fn unmarked_with_hash(index: &[u8], hash: usize, state_of: StateOf<'_>) -> Option<Vec<u8>> {
     let body = index.get(..index.len().checked_sub(hash)?)?;
     let [b'D', b'I', b'R', b'C', 0, 0, 0, 2 | 3, count @ ..] = *body.first_chunk::<HEADER>()?
     else {
@@ -90,7 +110,9 @@ fn unmarked(index: &[u8], hash: usize, is_edited: impl Fn(&[u8]) -> bool) -> Opt
         if path.len().min(PATH_LENGTH.into()) != usize::from(flags & PATH_LENGTH) {
             return None;
         }
-        if is_edited(path) {
+        if let Some(FileState { modified_secs, size }) = state_of(path) {
+            *new.get_mut(entry + MODIFIED_AT..)?.first_chunk_mut()? = modified_secs.to_be_bytes();
+            *new.get_mut(entry + SIZE_AT..)?.first_chunk_mut()? = size.to_be_bytes();
             *new.get_mut(flags_at..)?.first_chunk_mut()? =
                 (flags & !ASSUME_UNCHANGED).to_be_bytes();
         }

@@ -125,6 +125,7 @@ fn key(GitFolders { own, common }: &GitFolders, sent: &Sent<'_>) -> String {
         match &entry.kind {
             Kind::File { hash, executable, .. } => {
                 add(&hash.0);
+                add(&entry.modified.unwrap_or(0).to_le_bytes());
                 add(&[u8::from(*executable)]);
             }
             Kind::Link(to) => add(to),

@@ -1,10 +1,12 @@
 //! The index of a summary, and the trees and file contents that git needs to compare with it.
 //!
-//! Large unchanged files lack their contents, so unchanged files are marked "assume unchanged", and
-//! git never compares them. A file that is not sent looks as it is in `HEAD`, and is marked too.
+//! An unchanged file has the time and the size that it will have in the job, so git reads it only
+//! after the job has written it. A file that is not sent looks as it is in `HEAD`, and is marked
+//! "assume unchanged".
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsStr;
+use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
@@ -12,9 +14,14 @@ use ignore::gitignore::Gitignore;
 
 use super::{Git, Sent};
 use crate::client::project::git::{GitError, ignore_file};
+use crate::content::edits::{FileState, unmarked};
+use crate::fs::stamp::SECOND;
 
 /// Most bytes of the committed and staged contents of all files.
 pub(super) const CONTENTS_MAX: u64 = 16 * 1024 * 1024;
+
+/// Most unchanged files without contents that are declared binary.
+const BINARY_MAX: usize = 10_000;
 
 /// The mode of a submodule.
 const SUBMODULE: &str = "160000";
@@ -47,10 +54,14 @@ pub(super) struct Index {
     /// Paths that each end with a zero: those to mark, and those of `git add --intent-to-add`.
     unchanged: Vec<u8>,
     intended: Vec<u8>,
+    /// The unchanged files that are sent.
+    states: HashMap<Vec<u8>, FileState>,
     /// Trees and file contents.
     pub(super) objects: BTreeSet<String>,
     /// Changed files whose earlier content is too large, or missing from a partial clone.
     pub(super) without_content: BTreeSet<Vec<u8>>,
+    /// The same for unchanged files, which the job may change.
+    unchanged_without_content: Vec<Vec<u8>>,
 }
 
 impl Index {
@@ -87,11 +98,11 @@ impl Index {
         let mut contents = Vec::new();
         for (path, file) in &files {
             let needed = index.add(path, file, &mut visible);
-            contents.extend(needed.into_iter().map(|object| (object, Some(*path))));
+            contents.extend(needed.into_iter().map(|object| (object, *path, true)));
             let committed = file.committed.filter(|it| {
                 it.mode != SUBMODULE && file.status.is_none() && visible.is_sent(path)
             });
-            contents.extend(committed.map(|version| (version.object, None)));
+            contents.extend(committed.map(|version| (version.object, *path, false)));
         }
         index.add_contents(git, &contents).await?;
         Ok(index)
@@ -122,36 +133,39 @@ impl Index {
         };
         if is_marked {
             self.unchanged.extend([path, b"\0"].concat());
+            self.states.extend(visible.state_of(path).map(|state| (path.to_vec(), state)));
         }
         let compared = file.committed.iter().chain(&file.staged).filter(|_| status.is_some());
         compared.filter(|version| version.mode != SUBMODULE).map(|version| version.object).collect()
     }
 
-    /// Adds as many of these contents of these paths as fit, the smallest first. Those without a
-    /// path are unchanged, and get the room that is left.
+    /// Adds as many of these contents as fit, the smallest first. Each comes with its path, and
+    /// with whether that file has changed. The unchanged files get the room that is left.
     async fn add_contents(
         &mut self,
         git: &Git<'_>,
-        all: &[(&str, Option<&[u8]>)],
+        all: &[(&str, &[u8], bool)],
     ) -> Result<(), GitError> {
         if all.is_empty() {
             return Ok(());
         }
-        let objects: String = all.iter().flat_map(|(object, _)| [*object, "\n"]).collect();
+        let objects: String = all.iter().flat_map(|(object, ..)| [*object, "\n"]).collect();
         let sizes =
             git.ask(&["cat-file", "--batch-check=%(objectsize)"], objects.as_bytes()).await?;
         let sizes = String::from_utf8_lossy(&sizes);
         let sizes = sizes.lines().map(|size| size.parse().unwrap_or(u64::MAX));
         let mut room = CONTENTS_MAX;
-        let ordered: BTreeSet<_> =
-            sizes.zip(all).map(|(size, it)| (it.1.is_none(), size, it)).collect();
-        for (_, size, (object, path)) in ordered {
+        let ordered = sizes
+            .zip(all)
+            .map(|(size, (object, path, has_changed))| (!has_changed, size, object, path));
+        for (is_unchanged, size, object, path) in BTreeSet::from_iter(ordered) {
             match room.checked_sub(size) {
                 Some(left) => {
                     room = left;
                     self.objects.insert((*object).to_owned());
                 }
-                None => self.without_content.extend(path.map(Vec::from)),
+                None if is_unchanged => self.unchanged_without_content.push(path.to_vec()),
+                None => _ = self.without_content.insert(path.to_vec()),
             }
         }
         Ok(())
@@ -166,7 +180,8 @@ impl Index {
         let line = |path: &Vec<u8>| {
             format!("\"/{}\" -diff\n", path.iter().map(escape).collect::<String>())
         };
-        self.without_content.iter().map(line).collect::<String>().into()
+        let unchanged = self.unchanged_without_content.iter().take(BINARY_MAX);
+        self.without_content.iter().chain(unchanged).map(line).collect::<String>().into()
     }
 
     pub(super) async fn write(&self, git: &Git<'_>) -> Result<(), GitError> {
@@ -174,7 +189,16 @@ impl Index {
         git.change(&["update-index", "-z", "--assume-unchanged", "--stdin"], &self.unchanged)
             .await?;
         let intend = ["add", "-fN", "--pathspec-from-file=-", "--pathspec-file-nul"];
-        git.change(&intend, &self.intended).await
+        git.change(&intend, &self.intended).await?;
+
+        if !self.states.is_empty() {
+            let file = git.summary.join("index");
+            if let Some(index) = unmarked(&fs::read(&file)?, &|path| self.states.get(path).copied())
+            {
+                fs::write(file, index)?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -201,6 +225,13 @@ impl Visible<'_> {
 
     fn is_sent(&self, path: &[u8]) -> bool {
         self.sent.manifest.find(self.in_project(path).as_os_str().as_bytes()).is_some()
+    }
+
+    /// `None` unless the path is a file that is sent.
+    fn state_of(&self, path: &[u8]) -> Option<FileState> {
+        let entry = self.sent.manifest.find(self.in_project(path).as_os_str().as_bytes())?;
+        let (_, size) = entry.kind.content()?;
+        Some(FileState { modified_secs: (entry.modified? / SECOND) as u32, size: size as u32 })
     }
 
     /// Whether a changed file is sent, or was deleted and would have been sent.

@@ -50,6 +50,9 @@ pub(super) async fn read(git: &Git<'_>, head: Option<&str>) -> Result<String, Gi
         // The length of short names depends on how many objects there are.
         set("core.abbrev", &short.len().to_string());
     }
+    // The copies of a job have only the times and the sizes of the user's files.
+    set("core.checkstat", "minimal");
+    set("core.trustctime", "false");
     // Refreshing would read the contents that are left out, and so would collecting garbage.
     set("diff.autorefreshindex", "false");
     set("gc.auto", "0");

@@ -66,7 +66,11 @@ impl Place {
             let path = Path::new(OsStr::from_bytes(&entry.path));
             match &entry.kind {
                 Kind::Folder => fs::create_dir(job.join(path)).unwrap(),
-                Kind::File { .. } => _ = fs::copy(root.join(path), job.join(path)).unwrap(),
+                Kind::File { .. } => {
+                    fs::copy(root.join(path), job.join(path)).unwrap();
+                    let modified = root.join(path).metadata().unwrap().modified().unwrap();
+                    fs::File::open(job.join(path)).unwrap().set_modified(modified).unwrap();
+                }
                 Kind::Link(to) => {
                     std::os::unix::fs::symlink(OsStr::from_bytes(to), job.join(path)).unwrap();
                 }
@@ -237,6 +241,28 @@ fn a_large_changed_file_is_named_without_its_content() {
     ));
     let job = place.check("echo x >> 'a [é]*.bin'; echo x >> b");
     assert!(contents(&job).len() < 10_000);
+}
+
+#[test]
+fn a_commit_in_a_job_has_the_files_that_the_job_has_changed() {
+    if lacks("git") {
+        return;
+    }
+    let place = Place::new(&format!(
+        "{FIRST}; head -c {CONTENTS_MAX} /dev/zero > large
+        touch -t 202001010000 b c large src/a
+        git add .; git commit -qm more"
+    ));
+    let job = place.check("");
+    // This question does not refresh the index.
+    sh(&job, "git diff-index --quiet HEAD");
+
+    let change = "echo TWO > b; rm c; echo x >> large";
+    sh(&place.root(), change);
+    sh(&job, change);
+    assert_same(&place.root(), &job);
+    let commit = "git commit -qam changed; git rev-parse 'HEAD^{tree}'";
+    assert_eq!(sh(&job, commit), sh(&place.root(), commit));
 }
 
 #[test]
