@@ -3,6 +3,7 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
@@ -385,11 +386,24 @@ async fn stop_trainers(node: &Node, root: &Path, line: &[&str], trainers: usize,
         false => drop(node.output(&["cancel", "first"]).await.unwrap()),
     }
     expect("saved after 1").await;
-    // As in a terminal, a script continues after a program that has caught SIGINT.
-    if !interrupt {
-        assert_eq!(said.next_line().await.unwrap(), None, "{line:?}");
+    assert_eq!(said.next_line().await.unwrap(), None, "{line:?}");
+    let status = run.wait().await.unwrap();
+    assert!(!interrupt || status.signal() == Some(Signal::INT.as_raw()), "{line:?}: {status}");
+}
+
+#[deadline::test]
+async fn ctrl_c_ends_a_script_whose_trainer_writes_into_a_pipe() {
+    if !on_all_nodes("python3") {
+        return skipped("a test of stop signals: it needs python3");
     }
-    run.wait().await.unwrap();
+    let mesh = mesh(&[("alpha", "none")]).await;
+    let piped = "python3 train.py INT | tee log; echo next";
+    let root = project(&mesh, "project", &[("train.py", TRAINER), ("train.sh", piped)]);
+    let trapped = format!("trap 'trap - INT; kill -INT $$' INT; {piped}");
+    for script in [piped, "bash train.sh; echo next", &trapped] {
+        stop_trainers(&mesh.nodes[0], &root, &["--", "bash", "-c", script], 1, true).await;
+    }
+    mesh.stop().await.unwrap();
 }
 
 #[deadline::test]
@@ -420,8 +434,6 @@ async fn a_trainer_saves_with_its_workers_whatever_has_started_it() {
     for script in scripts {
         stop_trainers(alpha, &root, &["--", "bash", "-c", script], 1, false).await;
     }
-    let interrupted = ["--", "bash", "-c", "python3 train.py INT | tee log; echo next"];
-    stop_trainers(alpha, &root, &interrupted, 1, true).await;
     let copies = ["--ntasks-per-node", "2", "--", "bash", "train.sh"];
     stop_trainers(alpha, &root, &copies, 2, false).await;
     let steps = ["-N2", "--", "sh", "-c", "srun python3 torchrun python3 train.py TERM; true"];

@@ -124,8 +124,15 @@ impl Running {
             match reaped {
                 // After it was reaped, its process id may be reused.
                 Ok(Some((pid, status))) if pid == self.child.pid && self.outcome.is_none() => {
+                    let was_interrupted =
+                        self.stopping.as_ref().is_some_and(|stopping| stopping.replaces_interrupt);
                     let outcome = match (status.exit_status(), status.terminating_signal()) {
                         (Some(code), _) => Outcome::Exited { code },
+                        (None, Some(signal))
+                            if was_interrupted && signal == Signal::TERM.as_raw() =>
+                        {
+                            Outcome::Signaled { signal: Signal::INT.as_raw() }
+                        }
                         (None, Some(signal)) => Outcome::Signaled { signal },
                         (None, None) => continue,
                     };

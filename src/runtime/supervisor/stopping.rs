@@ -7,6 +7,7 @@
 
 use std::collections::HashSet;
 use std::fs;
+use std::io::Read as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
@@ -29,6 +30,9 @@ const LAUNCHERS: [&str; 6] = ["dumb-init", "micromamba", "pixi", "starter", "tim
 /// The same for the scripts and modules that Python runs.
 const PYTHON_LAUNCHERS: [&str; 4] =
     ["accelerate", "torch.distributed.launch", "torch.distributed.run", "torchrun"];
+
+/// Most bytes of a script that are searched for a `trap`.
+const SCRIPT_MAX: u64 = 256 * 1024;
 
 /// Time between two looks at the processes. Only the end of a child wakes a supervisor.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -54,9 +58,11 @@ pub(super) struct Stopping {
     deferred: HashSet<Pid>,
     /// Programs such as `tee`. Their writer would fail without them, and they end with it.
     readers: HashSet<Pid>,
-    /// Shells below a launcher, which are stopped until their commands have ended. When its shell
-    /// ends, Apptainer removes the container, and `torchrun` ends the workers.
+    /// Shells that are stopped until their commands have ended, and then get SIGTERM. When a shell
+    /// below a launcher ends, Apptainer removes the container, and `torchrun` ends the workers.
     paused: HashSet<Pid>,
+    /// Whether a shell gets that SIGTERM in the place of SIGINT.
+    pub(super) replaces_interrupt: bool,
 }
 
 /// Who handles SIGTERM, and so may save.
@@ -89,6 +95,7 @@ impl Stopping {
             deferred: HashSet::new(),
             readers: HashSet::new(),
             paused: HashSet::new(),
+            replaces_interrupt: false,
         }
     }
 
@@ -217,10 +224,25 @@ impl Stopping {
         }
         due.retain(|pid| !self.readers.contains(pid));
         // All are chosen first: what a process handles changes when its shell gets a signal.
-        let chosen: Vec<(Pid, Signal)> = due.iter().map(|pid| (*pid, signal_for(*pid))).collect();
+        let mut chosen: Vec<(Pid, Signal)> =
+            due.iter().map(|pid| (*pid, signal_for(*pid))).collect();
+        if !self.readers.is_empty() {
+            chosen.retain(|(pid, chosen)| *chosen != Signal::INT || !self.pause_shell(*pid));
+        }
         for (pid, chosen) in chosen {
             signal(&[pid], chosen);
         }
+    }
+
+    /// Pauses a process if it is a shell that would go on after SIGINT, and returns whether it is.
+    /// A spared reader exits with 0, and bash then concludes that its command has handled SIGINT.
+    fn pause_shell(&mut self, pid: Pid) -> bool {
+        if !is_shell(pid) || traps_interrupts(pid) || kill_process(pid, Signal::STOP).is_err() {
+            return false;
+        }
+        self.paused.insert(pid);
+        self.replaces_interrupt = true;
+        true
     }
 }
 
@@ -249,6 +271,21 @@ fn handles_term(pid: Pid) -> bool {
 fn can_pass_on(shell: Pid, children: &[Pid]) -> bool {
     let is_in_background = |child: &Pid| Dispositions::of(*child).ignores(Signal::QUIT);
     handles_term(shell) && children.iter().all(is_in_background)
+}
+
+/// Whether the script of a shell has a `trap` for SIGINT. Only its text can tell, because bash
+/// handles that signal whenever it waits. Bash keeps its script open with the number 255.
+fn traps_interrupts(shell: Pid) -> bool {
+    let is_trap = |line: &str| line.contains("trap ") && line.contains("INT");
+    ["cmdline", "fd/255"].into_iter().any(|name| {
+        let file = PathBuf::from(format!("/proc/{shell}/{name}"));
+        let mut text = Vec::new();
+        // The script may also be a pipe, whose content belongs to the shell.
+        if file.is_file() {
+            let _ = fs::File::open(file).map(|file| file.take(SCRIPT_MAX).read_to_end(&mut text));
+        }
+        String::from_utf8_lossy(&text).lines().any(is_trap)
+    })
 }
 
 /// Python is such a program: it raises `KeyboardInterrupt`, and can then save its work.
