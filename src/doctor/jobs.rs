@@ -240,8 +240,14 @@ impl Jobs<'_> {
         match timeout(RUNS_WITHIN, read).await {
             Ok(Some(findings)) => (Ok(findings), Some(child)),
             Ok(None) => {
-                let said = child.wait_with_output().await.map(|it| it.stderr).unwrap_or_default();
-                (Err(last_line(&said)), None)
+                let why = match child.wait_with_output().await {
+                    Ok(output) if output.stderr.is_empty() => {
+                        format!("the probe has ended with {}", output.status)
+                    }
+                    Ok(output) => last_line(&output.stderr),
+                    Err(error) => error.to_string(),
+                };
+                (Err(why), None)
             }
             Err(_) => (Err(format!("no answer within {} s", RUNS_WITHIN.as_secs())), None),
         }
