@@ -24,7 +24,7 @@ pub(crate) mod upgrade;
 mod views;
 mod watch;
 
-pub(crate) use self::host::gpus::{inventory, probe};
+pub(crate) use self::host::gpus::{ROSTER, inventory, probe};
 pub(crate) use self::host::isolation::explain as explain_isolation;
 
 #[cfg(any(test, fuzzing))]

@@ -53,6 +53,8 @@ pub(crate) struct Reading {
     pub(crate) warning: Option<String>,
     /// The version of NVIDIA's driver. Under WSL, it is that of the driver for Windows.
     pub(crate) driver_version: Option<String>,
+    /// The newest major version of CUDA that tasks can use, if it is known.
+    pub(crate) cuda_max: Option<u8>,
     /// Whether a GPU of the machine is broken. CUDA may skip it, and number the others differently.
     pub(crate) has_gap: bool,
     /// Whether a check of CUDA is running, so that the next read should follow soon.
@@ -108,7 +110,7 @@ pub(crate) struct Device {
 
 impl Device {
     /// The whole GPU: itself, unless it is a slice.
-    fn card(&self) -> &GpuUuid {
+    pub(crate) fn card(&self) -> &GpuUuid {
         self.parent.as_ref().unwrap_or(&self.uuid)
     }
 }

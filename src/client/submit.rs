@@ -279,7 +279,7 @@ impl Sender<'_> {
             let mut task = TaskOptions { project_dir, ..TaskOptions::default() };
             if submit.image.is_none() {
                 packages = packages::unless_too_new(packages, upload).await?;
-                task.venv = packages::environment(project, &sent.manifest).map(|path| bytes(&path));
+                task.venv = draft.venv.as_deref().map(bytes);
                 if let Some(list) = &packages {
                     packages::tell_neighbours(list, project, data, self.progress);
                     packages::tell_left_out(

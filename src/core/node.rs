@@ -442,6 +442,13 @@ impl Node {
         }
     }
 
+    /// Sets the newest major version of CUDA that tasks can use. The next [`Input::Inventory`]
+    /// reports it together with the GPUs.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn set_cuda_max(&mut self, cuda_max: Option<u8>) {
+        self.reporting.platform.iter_mut().for_each(|platform| platform.cuda_max = cuda_max);
+    }
+
     fn on_inventory(&mut self, gpus: Vec<Gpu>, note: Option<String>, turn: &mut Turn<'_>) {
         self.tell_ledger(ledger::Input::Inventory(gpus), turn);
         self.tell_reporting(reporting::Input::Note(note), turn);

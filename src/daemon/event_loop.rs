@@ -432,6 +432,7 @@ impl EventLoop {
             Request::Jobs { all, reply } => drop(reply.send(self.job_snapshots(all))),
             // Handled in `run`.
             Request::Leave(_) => {}
+            Request::CudaMax(version) => self.node.set_cuda_max(version),
             Request::Looking(reply) => _ = reply.send(self.begin_to_look()),
             Request::Metrics(reply) => drop(reply.send(self.node_counts(now))),
             Request::Offer { mut offer, reply } => {

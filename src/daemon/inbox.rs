@@ -44,6 +44,8 @@ pub(crate) const INBOX_MAX: usize = 1024;
 pub(crate) enum Request {
     Servers(AboutServers),
     Service(service::Input),
+    /// The newest major version of CUDA that tasks can use.
+    CudaMax(Option<u8>),
     /// Where the results of a job are, if this node has the record of its end.
     Locate(JobId, oneshot::Sender<Option<Whereabouts>>),
     /// This home's unended jobs that have a plan, with their tasks.

@@ -4,11 +4,12 @@ use std::fs;
 use std::path::Path;
 
 use super::{Finding, Machine, output};
+use crate::api::GpuView;
 use crate::api::messages::gpu_model;
 use crate::clock;
 use crate::config::Config;
 use crate::config::machine::is_wsl;
-use crate::daemon::{inventory, probe};
+use crate::daemon::{ROSTER, inventory, probe};
 use crate::gpu::{
     CudaError, Device, FABRIC_NOT_READY, Findings, HidingVerdict, Mask, Query, Reading,
     overruns_process_lists,
@@ -37,6 +38,7 @@ pub(super) fn check(machine: &Machine) -> Vec<Finding> {
         (reading.unwrap_or_default(), tried.and_then(|thread| thread.join().ok()))
     });
     let mut found = driver(&reading, machine);
+    found.extend(missing(machine));
     let is_nvidia = |gpu: &&Device| !is_amd(&gpu.model) && gpu.health == GpuHealth::Usable;
     let nvidia: Vec<&Device> = reading.gpus.iter().filter(is_nvidia).collect();
     if let (Some(findings), false) = (findings, nvidia.is_empty()) {
@@ -132,6 +134,22 @@ fn driver(reading: &Reading, machine: &Machine) -> Vec<Finding> {
         .chain(faulty)
         .chain(reading.gpus.iter().filter_map(broken))
         .collect()
+}
+
+/// The GPUs that the daemon knows from an earlier start, and that the driver does not report.
+fn missing(machine: &Machine) -> impl Iterator<Item = Finding> {
+    let gpus = machine.daemon.iter().flat_map(|daemon| &daemon.gpus);
+    let is_missing =
+        |gpu: &&GpuView| gpu.why.as_ref().is_some_and(|why| Fault::GpuMissing.is_in(why));
+    gpus.filter(is_missing).map(|gpu| {
+        let why = format!("{} ({}) is {}", gpu.uuid, gpu.model, Fault::GpuMissing.text());
+        let remove = ShellCommand::new("rm").arg(machine.config.paths.dir.join(ROSTER));
+        let gpuvine = machine.gpuvine();
+        let sudo = if gpuvine.starts_with("sudo") { "sudo " } else { "" };
+        Finding::problem("driver", why)
+            .fix("lspci -d 10de:; sudo dmesg | grep NVRM    # check its slot and its power cable")
+            .fix(format!("{sudo}{remove} && {gpuvine} start --restart    # if you have removed it"))
+    })
 }
 
 /// The commands for a GPU that is broken for this reason.

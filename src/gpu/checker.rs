@@ -64,6 +64,12 @@ impl Checker {
         self.running.is_some()
     }
 
+    /// The newest major version of CUDA that tasks can use. With `cuda-compat`, it is newer than
+    /// that of the driver, so it is unknown until CUDA has started.
+    pub(super) fn cuda_max(&self) -> Option<u8> {
+        self.findings.as_ref()?.cuda_max
+    }
+
     /// Starts a probe if one is due, and waits for it if it is needed now. Returns findings that
     /// are new. `is_broken` says whether a GPU was broken at the last read.
     pub(super) fn update(&mut self, query: Query, is_broken: bool) -> Option<&Findings> {

@@ -75,6 +75,14 @@ impl Cuda {
         (0..count).map(|ordinal| self.uuid(ordinal)).collect()
     }
 
+    /// The newest major version of CUDA that this library supports.
+    pub(super) fn major_version(&self) -> Result<u8, CudaError> {
+        let mut version = 0;
+        call!(self, "cuDriverGetVersion", &raw mut version => *mut c_int)?;
+        u8::try_from(version / 1000)
+            .map_err(|_| CudaError::new(format!("it has version {version}")))
+    }
+
     fn device(&self, ordinal: c_int) -> Result<c_int, CudaError> {
         let mut device = 0;
         call!(self, "cuDeviceGet", &raw mut device => *mut c_int, ordinal => c_int)?;

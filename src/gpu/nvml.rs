@@ -27,6 +27,7 @@ use super::{Device, MPS, Mask, Probe, Process, Query, Reading};
 use crate::model::compat::reasons::Fault;
 use crate::model::id::GpuUuid;
 use crate::model::report::GpuHealth;
+use crate::model::torch::cuda_of_driver;
 
 /// XID errors after which a GPU does not work until it is reset, or its machine restarted. See
 /// NVIDIA's catalog of XID errors. Others are faults of a program, or are repaired.
@@ -156,7 +157,11 @@ impl Nvml {
             (true, _) => Some(HIDES_ALL.to_owned()),
         };
         let warning = self.checker.as_ref().and_then(Checker::hiding_problem);
-        Reading { gpus, note, warning, driver_version: version, has_gap, is_checking }
+        let cuda_max = match &self.checker {
+            Some(checker) => checker.cuda_max(),
+            None => version.as_deref().and_then(cuda_of_driver),
+        };
+        Reading { gpus, note, warning, driver_version: version, cuda_max, has_gap, is_checking }
     }
 
     /// Marks GPUs as broken after errors that need a reset. A reset makes a GPU disappear for a

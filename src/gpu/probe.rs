@@ -74,6 +74,9 @@ pub(crate) struct Findings {
     pub(crate) driver: Result<Vec<String>, String>,
     /// The UUIDs of the GPUs that CUDA sees.
     pub(crate) cuda: Result<Vec<String>, CudaError>,
+    /// The newest major version of CUDA that the library of tasks supports, if it starts.
+    #[serde(default)]
+    pub(crate) cuda_max: Option<u8>,
     /// In a job: the GPUs that NVML has at the indices in `CUDA_VISIBLE_DEVICES`.
     #[serde(default)]
     pub(crate) at_indices: Option<Vec<String>>,
@@ -106,6 +109,7 @@ impl Findings {
         Self {
             driver: Ok(Vec::new()),
             cuda: Err(CudaError::new(why)),
+            cuda_max: None,
             at_indices: None,
             nccl: None,
             calls_of_nccl: None,
@@ -152,6 +156,7 @@ impl Probe {
             let mut seen = Vec::new();
             for gpu in gpus {
                 let alone = self.run_with(&self.order, Some(gpu), until)?;
+                findings.cuda_max = findings.cuda_max.or(alone.cuda_max);
                 seen.extend(alone.cuda.unwrap_or_default());
             }
             if !seen.is_empty() {
@@ -249,13 +254,16 @@ fn examine(order: &Order, hide: HideGpus) -> Findings {
         })
     };
 
-    let cuda = start_cuda(order);
+    let started = start_cuda(order);
+    let cuda_max = started.as_ref().ok().and_then(|(library, _)| library.major_version().ok());
+    let cuda = started.map(|(_, gpus)| gpus);
     let count = cuda.as_ref().map_or(0, Vec::len);
     let nccl = if order.allocates && count > 0 { cuda::connect(count, nvml) } else { None };
     let indices = if is_like_task { given_indices() } else { None };
     Findings {
         driver,
         cuda,
+        cuda_max,
         at_indices: indices.and_then(|indices| uuids_at(nvml, &indices)),
         nccl,
         calls_of_nccl: is_like_task.then(|| call_like_nccl(nvml)),
@@ -265,8 +273,9 @@ fn examine(order: &Order, hide: HideGpus) -> Findings {
     }
 }
 
-/// Becomes the user of the order, starts CUDA, and returns the UUIDs of the GPUs that CUDA sees.
-fn start_cuda(order: &Order) -> Result<Vec<String>, CudaError> {
+/// Becomes the user of the order, and starts CUDA. Returns its library, and the UUIDs of the GPUs
+/// that CUDA sees.
+fn start_cuda(order: &Order) -> Result<(&'static Cuda, Vec<String>), CudaError> {
     let of_system = Cuda::load(order.nvml.as_deref());
     if let Some(user) = &order.user {
         become_user(user)
@@ -283,7 +292,7 @@ fn start_cuda(order: &Order) -> Result<Vec<String>, CudaError> {
     if order.allocates {
         (0..).zip(&gpus).try_for_each(|(ordinal, _)| library.allocate(ordinal))?;
     }
-    Ok(gpus)
+    Ok((library, gpus))
 }
 
 /// `None` if the job has got its GPUs by their UUIDs.

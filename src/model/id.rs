@@ -271,6 +271,7 @@ pub struct SpecHash(#[serde(with = "serde_bytes")] pub [u8; 32]);
 pub struct GpuUuid(pub String);
 
 /// The start of the UUID of each simulated GPU.
+#[cfg(feature = "daemon")]
 pub(crate) const SIMULATED_GPU: &str = "GPU-sim-";
 
 impl GpuUuid {

@@ -31,6 +31,9 @@ pub struct Platform {
     /// Whether it is a drained server that is about to stop, so that others have to hold its jobs.
     #[serde(skip_serializing_if = "is_default")]
     pub is_retiring: bool,
+    /// The newest major version of CUDA that its tasks can use. Versions before 0.5 do not say.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cuda_max: Option<u8>,
 }
 
 impl Signed<Report> {

@@ -1,7 +1,13 @@
-//! Which GPUs each build of PyTorch can use.
+//! Which build of PyTorch a job gets on a machine.
+//!
+//! [`TorchBuild::choices`] decides that. The scheduler, `--explain` and the installation ask it.
 //!
 //! The facts are from PyTorch's `RELEASE.md`, its build scripts, and the requirements of its
 //! wheels. In doubt a build counts as fitting, because the node checks the installed wheel itself.
+
+mod advice;
+#[cfg(test)]
+mod tests;
 
 use std::fmt;
 
@@ -13,6 +19,13 @@ use super::filter::Capability;
 
 /// The variable with which uv takes torch from PyTorch's own index.
 pub(crate) const BACKEND_VARIABLE: &str = "UV_TORCH_BACKEND";
+
+/// Its value that leaves the choice to the node.
+pub(crate) const AUTOMATIC: &str = "auto";
+
+/// The variable with which a job can load another `libcuda` than the node's.
+#[cfg(feature = "daemon")]
+pub(crate) const LIBRARY_PATH: &str = "LD_LIBRARY_PATH";
 
 /// A major and a minor version of torch.
 type Version = (u8, u8);
@@ -64,6 +77,9 @@ const CUDA_ON_ARM_FROM: Version = (2, 11);
 /// The newest generation of GPUs that the table knows: Blackwell.
 const NEWEST_GENERATION: u16 = 12;
 
+/// The oldest driver for each major version of CUDA, from NVIDIA's release notes.
+const DRIVERS: [(u8, u32); 4] = [(10, 410), (11, 450), (12, 525), (13, 580)];
+
 /// Where a wheel of torch comes from.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
@@ -82,7 +98,7 @@ pub enum Backend {
     Other,
 }
 
-/// The wheels of one release from one source.
+/// The wheels of one release that a job asks for.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -91,15 +107,34 @@ pub struct TorchBuild {
     version: Version,
     #[serde(skip_serializing_if = "is_default")]
     backend: Backend,
-    /// For [`Backend::Cuda`]: its version.
+    /// If `backend` or `preferred` is [`Backend::Cuda`]: its version.
     #[serde(skip_serializing_if = "is_default")]
     cuda: u16,
     /// Whether the job's installer ignores [`BACKEND_VARIABLE`], as with a lock file.
     #[serde(skip_serializing_if = "is_default")]
     is_locked: bool,
+    /// The build in the user's environment. The job gets the build of PyPI if this one does not
+    /// fit. Versions before 0.5 ignore this field, like the next two.
+    #[serde(skip_serializing_if = "is_default")]
+    preferred: Backend,
+    /// Whether the job takes any build of the release that fits.
+    #[serde(skip_serializing_if = "is_default")]
+    is_automatic: bool,
+    /// Whether the job may load a newer `libcuda` than the node's, as `cuda-compat` has one.
+    #[serde(skip_serializing_if = "is_default")]
+    may_bring_driver: bool,
 }
 
-/// What a build has to know of a GPU.
+/// The properties of a GPU and of its machine on which a build depends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Target {
+    pub(crate) gpu: GpuKind,
+    pub(crate) architecture: Architecture,
+    /// The newest major version of CUDA that the driver supports, if that is known.
+    pub(crate) cuda_max: Option<u8>,
+}
+
+/// The maker and the generation of a GPU.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GpuKind {
     Amd,
@@ -124,20 +159,43 @@ impl TorchBuild {
     /// [`BACKEND_VARIABLE`]. Returns `None` if the table cannot judge that build, or if the user
     /// has chosen the build for CPUs.
     pub fn new(version: &str, backend: Option<&str>) -> Option<Self> {
-        let (public, local) = match version.split_once('+') {
-            Some((public, local)) => (public, Some(local)),
-            None => (version, None),
-        };
+        let (public, local) = split_build(version);
         let mut numbers = public.split('.').map(str::parse);
         let version = (numbers.next()?.ok()?, numbers.next()?.ok()?);
 
         let build = Self { version, ..Self::default() };
         let build = match local.or(backend) {
             None => build,
+            Some(AUTOMATIC) => Self { backend: Backend::Other, is_automatic: true, ..build },
             Some(name) if name.starts_with("rocm") => Self { backend: Backend::Rocm, ..build },
             Some(name) => build.with_cuda(name.strip_prefix("cu")?.parse().ok()?),
         };
         (version >= RELEASES[0].version).then_some(build)
+    }
+
+    /// What a job asks for whose user has this version installed. A value of [`BACKEND_VARIABLE`]
+    /// replaces the user's build, and the build of PyPI replaces a build for CPUs.
+    #[cfg(any(test, feature = "daemon"))]
+    pub(crate) fn like_installed(version: &str, backend: Option<&str>) -> Option<Self> {
+        let public = Self::new(split_build(version).0, backend)?;
+        match Self::new(version, None) {
+            Some(own) if backend.is_none() => {
+                Some(Self { preferred: own.backend, cuda: own.cuda, ..public })
+            }
+            _ => Some(public),
+        }
+    }
+
+    /// The likely build of a job that has a source of its own. `named` is the build that the
+    /// source seems to have, such as `cu121`.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn guess(version: &str, named: Option<&str>) -> Option<Self> {
+        let exists = |build: &Self| match build.backend {
+            Backend::Cuda => build.release().on_index.contains(&build.cuda),
+            backend => backend != Backend::Pypi,
+        };
+        let any = || Self::new(split_build(version).0, Some(AUTOMATIC));
+        Self::new(version, named).filter(exists).or_else(any)
     }
 
     /// The same build, for a job that cannot choose another one with [`BACKEND_VARIABLE`].
@@ -146,12 +204,64 @@ impl TorchBuild {
         Self { is_locked: true, ..self }
     }
 
-    const fn with_cuda(self, cuda: u16) -> Self {
-        Self { backend: Backend::Cuda, cuda, ..self }
+    /// The same build, for a job that sets `LD_LIBRARY_PATH`.
+    #[cfg(any(test, feature = "daemon"))]
+    pub(crate) const fn with_own_libraries(self) -> Self {
+        Self { may_bring_driver: true, ..self }
+    }
+
+    /// The same without the build of the user's environment.
+    pub(crate) fn without_preference(self) -> Self {
+        if self.preferred == Backend::Pypi {
+            return self;
+        }
+        Self { preferred: Backend::Pypi, cuda: 0, ..self }
+    }
+
+    /// The builds that the job may get on a machine, the best one first. Without any, the job does
+    /// not fit that machine.
+    pub(crate) fn choices(self, target: Target) -> impl Iterator<Item = Self> {
+        let preferred = self.preferred_build().filter(|build| build.exists_for(target));
+        // The table may lack the newest indexes for AMD, so uv chooses among those.
+        let is_chosen_here = self.is_automatic && target.gpu != GpuKind::Amd;
+        let named = (!is_chosen_here).then(|| self.without_preference());
+        let on_index = self.on_index(target).rev().take_while(move |_| is_chosen_here);
+        preferred.into_iter().chain(named).chain(on_index).filter(move |build| build.works(target))
+    }
+
+    pub(crate) fn fits(self, target: Target) -> bool {
+        self.choices(target).next().is_some()
     }
 
     pub(crate) fn is_from_pypi(self) -> bool {
         self.backend == Backend::Pypi
+    }
+
+    /// The name of PyTorch's index with this build, such as `cu126`. `None` unless it is for CUDA.
+    pub(crate) fn cuda_index(self) -> Option<String> {
+        (self.backend == Backend::Cuda).then(|| format!("cu{}", self.cuda))
+    }
+
+    /// The major version of the CUDA that this build needs, if it needs one.
+    pub(crate) fn cuda_major(self) -> Option<u8> {
+        u8::try_from(self.cuda_version()? / 10).ok()
+    }
+
+    fn cuda_version(self) -> Option<u16> {
+        match self.backend {
+            Backend::Pypi => Some(self.release().on_pypi),
+            Backend::Cuda => Some(self.cuda),
+            Backend::Rocm | Backend::Other => None,
+        }
+    }
+
+    const fn with_cuda(self, cuda: u16) -> Self {
+        Self { backend: Backend::Cuda, cuda, preferred: Backend::Pypi, is_automatic: false, ..self }
+    }
+
+    fn preferred_build(self) -> Option<Self> {
+        let build = Self { backend: self.preferred, preferred: Backend::Pypi, ..self };
+        (self.preferred != Backend::Pypi).then_some(build)
     }
 
     /// Later releases count like the last one in the table.
@@ -160,74 +270,34 @@ impl TorchBuild {
         known.unwrap_or(&RELEASES[0])
     }
 
-    /// Whether this build can use a GPU on a machine with this architecture.
-    pub(crate) fn can_use(self, gpu: GpuKind, architecture: Architecture) -> bool {
+    /// The builds of this release for CUDA on PyTorch's index, the oldest CUDA first.
+    fn on_index(self, target: Target) -> impl DoubleEndedIterator<Item = Self> {
+        let builds = self.release().on_index.iter().map(move |cuda| self.with_cuda(*cuda));
+        builds.filter(move |build| build.exists_for(target))
+    }
+
+    /// Whether PyTorch's index has this build for the processor of a machine.
+    fn exists_for(self, target: Target) -> bool {
+        target.architecture != Architecture::Aarch64
+            || self.backend == Backend::Cuda && has_arm_build(self.version, self.cuda)
+    }
+
+    /// Whether this one build can use the GPU.
+    fn works(self, Target { gpu, architecture, cuda_max }: Target) -> bool {
         let lacks_cuda = architecture == Architecture::Aarch64 && self.version < CUDA_ON_ARM_FROM;
-        let cuda = match (self.backend, gpu) {
-            (Backend::Other, _) | (Backend::Rocm, GpuKind::Amd) => return true,
-            (Backend::Rocm, _) | (_, GpuKind::Amd) => return false,
-            (Backend::Pypi, _) if lacks_cuda => return false,
-            (Backend::Pypi, _) => self.release().on_pypi,
-            (Backend::Cuda, _) => self.cuda,
+        let (cuda, capability) = match (self.cuda_version(), gpu) {
+            (None, _) => return self.backend == Backend::Other || gpu == GpuKind::Amd,
+            (Some(_), GpuKind::Amd) => return false,
+            _ if self.is_from_pypi() && lacks_cuda => return false,
+            (Some(cuda), GpuKind::Nvidia(capability)) => (cuda, capability),
         };
-        let GpuKind::Nvidia(capability @ 1..) = gpu else { return true };
+        if !self.may_bring_driver && cuda_max.is_some_and(|max| u16::from(max) < cuda / 10) {
+            return false;
+        }
 
-        let may_be_supported = capability / 10 > NEWEST_GENERATION && cuda >= 128;
+        let may_be_supported =
+            capability == 0 || capability / 10 > NEWEST_GENERATION && cuda >= 128;
         may_be_supported || has_kernels_for(targets(self.version, cuda, architecture), capability)
-    }
-
-    /// The backend of uv with which the same release can use a GPU.
-    pub(crate) fn other_backend(self, gpu: GpuKind, architecture: Architecture) -> Option<String> {
-        let release = self.release();
-        if gpu == GpuKind::Amd {
-            let rocm = release.rocm.filter(|_| architecture == Architecture::X86_64);
-            return rocm.map(|version| format!("rocm{version}"));
-        }
-
-        let fits = |cuda: &&u16| {
-            let exists =
-                architecture != Architecture::Aarch64 || has_arm_build(self.version, **cuda);
-            exists && self.with_cuda(**cuda).can_use(gpu, architecture)
-        };
-        // An older CUDA works with more drivers, but a DGX Spark compiles kernels only with CUDA
-        // 13.
-        let mut fitting = release.on_index.iter().filter(fits);
-        let cuda = if gpu == GpuKind::Nvidia(121) { fitting.next_back() } else { fitting.next() };
-        cuda.map(|cuda| format!("cu{cuda}"))
-    }
-
-    /// What a user changes so that the job can use a GPU.
-    pub(crate) fn fix(self, gpu: GpuKind, architecture: Architecture) -> String {
-        let with_backend = |backend: String| match self.is_locked {
-            true => format!("take torch from https://download.pytorch.org/whl/{backend}"),
-            false => format!("add `-e {BACKEND_VARIABLE}={backend}`"),
-        };
-        let of_pypi = |release: &Release| Self { version: release.version, ..Self::default() };
-        let mut fitting =
-            RELEASES.iter().map(of_pypi).filter(|build| build.can_use(gpu, architecture));
-        let later = fitting.clone().find(|build| build.version > self.version);
-        let version = match (later, fitting.rfind(|build| build.version < self.version)) {
-            _ if !self.is_from_pypi() => None,
-            (Some(later), _) => Some(format!("use {} or later", later.name())),
-            (None, Some(earlier)) => Some(format!("use {}", earlier.name())),
-            (None, None) => None,
-        };
-
-        match (self.other_backend(gpu, architecture).map(with_backend), version) {
-            (Some(backend), Some(version)) => format!("{backend}, or {version}"),
-            (Some(fix), None) | (None, Some(fix)) => fix,
-            (None, None) => {
-                let mut builds = RELEASES.iter().rev().map(of_pypi);
-                let other =
-                    builds.find_map(|build| Some((build, build.other_backend(gpu, architecture)?)));
-                match other {
-                    Some((build, backend)) => {
-                        format!("use {}, and {}", build.name(), with_backend(backend))
-                    }
-                    None => "use an image with a build of torch for this GPU".into(),
-                }
-            }
-        }
     }
 
     fn name(self) -> String {
@@ -239,13 +309,37 @@ impl TorchBuild {
 impl fmt::Display for TorchBuild {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.name())?;
-        match self.backend {
+        match self.preferred_build().unwrap_or(*self).backend {
             Backend::Pypi => f.write_str(" from PyPI"),
             Backend::Cuda => write!(f, " for CUDA {}.{}", self.cuda / 10, self.cuda % 10),
             Backend::Rocm => f.write_str(" for ROCm"),
             Backend::Other => Ok(()),
         }
     }
+}
+
+/// Splits a version such as `2.6.0+cu118` into its public part and the name of its build.
+pub(crate) fn split_build(version: &str) -> (&str, Option<&str>) {
+    version.split_once('+').map_or((version, None), |(public, build)| (public, Some(build)))
+}
+
+/// Whether the version of a package depends on the build of torch that needs it.
+#[cfg(feature = "daemon")]
+pub(crate) fn is_part_of_build(package: &str) -> bool {
+    ["cuda-", "nvidia-", "pytorch-triton", "triton"].iter().any(|start| package.starts_with(start))
+        && package != "nvidia-ml-py"
+}
+
+/// The newest major version of CUDA that a driver such as `550.144.03` supports.
+#[cfg(feature = "daemon")]
+pub(crate) fn cuda_of_driver(driver: &str) -> Option<u8> {
+    let branch: u32 = driver.split('.').next()?.parse().ok()?;
+    DRIVERS.into_iter().rfind(|(_, oldest)| *oldest <= branch).map(|(cuda, _)| cuda)
+}
+
+/// The oldest driver that supports a major version of CUDA.
+pub(crate) fn driver_for_cuda(cuda: u8) -> Option<u32> {
+    DRIVERS.into_iter().find(|(major, _)| *major == cuda).map(|(_, oldest)| oldest)
 }
 
 /// Whether code for these compute capabilities runs on a GPU: one of them has the same major
@@ -289,76 +383,4 @@ pub(crate) fn may_choose_torch(name: &str, value: &str) -> bool {
         || names_file
         || name == "_f"
         || names_index && MAKERS.iter().any(|word| value.contains(word))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::model::platform::Architecture::{Aarch64, X86_64};
-
-    const V100: (GpuKind, Architecture) = (GpuKind::Nvidia(70), X86_64);
-    const RTX_4090: (GpuKind, Architecture) = (GpuKind::Nvidia(89), X86_64);
-    const RTX_5090: (GpuKind, Architecture) = (GpuKind::Nvidia(120), X86_64);
-    const SPARK: (GpuKind, Architecture) = (GpuKind::Nvidia(121), Aarch64);
-    const RADEON: (GpuKind, Architecture) = (GpuKind::Amd, X86_64);
-
-    fn build(version: &str) -> TorchBuild {
-        TorchBuild::new(version, None).unwrap()
-    }
-
-    #[test]
-    fn each_build_uses_the_gpus_that_pytorch_lists_for_it() {
-        for (version, expected) in [
-            ("2.6.0", [true, true, false, false, false]),
-            ("2.7.1", [true, true, false, false, false]),
-            ("2.7.1+cu128", [false, true, true, true, false]),
-            ("2.9.1", [true, true, true, false, false]),
-            ("2.11.0", [false, true, true, true, false]),
-            ("2.14.1+cu126", [true, true, false, false, false]),
-            ("2.9.1+rocm6.4", [false, false, false, false, true]),
-            ("3.0.0", [false, true, true, true, false]),
-        ] {
-            let machines = [V100, RTX_4090, RTX_5090, SPARK, RADEON];
-            let found =
-                machines.map(|(gpu, architecture)| build(version).can_use(gpu, architecture));
-            assert_eq!(found, expected, "{version}");
-        }
-    }
-
-    #[test]
-    fn a_fix_names_a_backend_or_a_version() {
-        for (version, (gpu, architecture), expected) in [
-            ("2.6.0", RTX_5090, "use torch 2.8 or later"),
-            ("2.7.1", RTX_5090, "add `-e UV_TORCH_BACKEND=cu128`, or use torch 2.8 or later"),
-            ("2.9.1", SPARK, "add `-e UV_TORCH_BACKEND=cu130`, or use torch 2.11 or later"),
-            ("2.9.1", RADEON, "add `-e UV_TORCH_BACKEND=rocm6.4`"),
-            ("2.14.1", V100, "add `-e UV_TORCH_BACKEND=cu126`, or use torch 2.10"),
-            ("2.14.1", RADEON, "use torch 2.13, and add `-e UV_TORCH_BACKEND=rocm7.2`"),
-        ] {
-            assert_eq!(build(version).fix(gpu, architecture), expected);
-        }
-    }
-
-    #[test]
-    fn each_backend_that_a_fix_names_can_use_the_gpu() {
-        for Release { version: (major, minor), .. } in RELEASES {
-            let version = format!("{major}.{minor}.0");
-            for (gpu, architecture) in [V100, RTX_4090, RTX_5090, SPARK, RADEON] {
-                let Some(backend) = build(&version).other_backend(gpu, architecture) else {
-                    continue;
-                };
-                let fixed = TorchBuild::new(&version, Some(&backend)).unwrap();
-                assert!(fixed.can_use(gpu, architecture), "{fixed} on {gpu}");
-            }
-        }
-    }
-
-    #[test]
-    fn a_build_for_cpus_or_of_an_unknown_source_is_not_judged() {
-        for (version, backend) in
-            [("2.6.0+cpu", None), ("2.6.0", Some("auto")), ("1.4.0", None), ("main", None)]
-        {
-            assert_eq!(TorchBuild::new(version, backend), None, "{version}");
-        }
-    }
 }

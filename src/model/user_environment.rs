@@ -26,6 +26,10 @@ pub(crate) struct UserEnvironment {
     pub(crate) python: Option<String>,
     /// The versions that the job's list leaves open. They install nothing by themselves.
     pub(crate) versions: BTreeMap<String, String>,
+    /// The whole versions, such as `2.12.1+cu126`, of a torch for GPUs that is not from PyPI, and
+    /// of the packages that are built for it. Nodes before 0.5 ignore them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) builds: BTreeMap<String, String>,
     /// The packages whose versions the list restricts.
     pub(crate) restricted: BTreeSet<String>,
     /// Whether the list asks for versions or packages that the environment does not have.
@@ -63,6 +67,14 @@ pub(crate) enum PackageSource {
     Url(String),
     Path(String),
     Editable(String),
+}
+
+impl PackageSource {
+    /// Whether the source always has the same code. A git URL names a commit, but a server may get
+    /// another wheel under the same URL.
+    pub(crate) fn is_fixed(&self) -> bool {
+        matches!(self, Self::Url(url) if url.starts_with("git+") || url.contains("#sha256="))
+    }
 }
 
 /// The name of a package in the form in which installers compare names.

@@ -112,6 +112,7 @@ pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<V
     variables.extend(network::inherited(user));
     let calls_services = user.iter().any(|(name, _)| name.starts_with(ADDRESS_PREFIX.as_bytes()));
     let ours = ours(context, user);
+    let unset = unset_by(user);
     // They would choose other GPUs than those of the task.
     let chooses = |name: &[u8]| AMD_CHOICES.iter().any(|choice| choice.as_bytes() == name);
     let user = user.iter().filter(|(name, _)| !chooses(name) && !is_for_node(name));
@@ -127,8 +128,17 @@ pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<V
     let mut seen = HashSet::new();
     let is_last: Vec<bool> = variables.iter().rev().map(|(name, _)| seen.insert(name)).collect();
     let mut is_last = is_last.into_iter().rev();
-    variables.retain(|_| is_last.next().unwrap_or_default());
+    variables.retain(|(name, _)| is_last.next().unwrap_or_default() && !unset.contains(name));
     variables
+}
+
+/// The variables of Slurm that a user has removed by giving them an empty value. Some programs
+/// behave differently if one of them exists.
+fn unset_by(user: &[Variable]) -> HashSet<ByteBuf> {
+    let is_unset = |(name, value): &&Variable| {
+        value.is_empty() && name.starts_with(b"SLURM_") && name != JOB_NAME.as_bytes()
+    };
+    user.iter().filter(is_unset).map(|(name, _)| name.clone()).collect()
 }
 
 /// The options that reach the process which installs a task's packages.
@@ -255,7 +265,9 @@ pub(super) fn of_element(index: u32, task: &[Variable]) -> Vec<Variable> {
         // Scripts use it in the names of files, so it is different for each element.
         let number = array.element_number(index);
         let id = pair("GPUVINE_JOB_ID", &format!("{array}.{index}"));
-        [id, pair("SLURM_JOB_ID", &number), pair("SLURM_JOBID", &number)]
+        let of_slurm = ["SLURM_JOB_ID", "SLURM_JOBID"].into_iter();
+        let of_slurm = of_slurm.filter(|name| value(name).is_some());
+        of_slurm.map(move |name| pair(name, &number)).chain([id])
     });
     let index = ["GPUVINE_ARRAY_INDEX", "SLURM_ARRAY_TASK_ID"].map(|name| pair(name, &index));
     index.into_iter().chain(ids).collect()

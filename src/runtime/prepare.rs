@@ -243,6 +243,8 @@ struct PrepareOptions {
     hub_models: Vec<HubModel>,
     only_downloads: bool,
     has_other_architectures: bool,
+    /// The private folder of the task, if every Python of the task has to be adapted.
+    adapts_python_in: Option<OsString>,
 }
 
 /// The module whose absence has ended a build, according to a message of uv.
@@ -311,24 +313,28 @@ fn node() -> String {
 /// What to start in the place of the task's command, and how to hear of that. `None` if nothing has
 /// to be prepared. Runs as the task's user.
 pub(super) fn command(start: &Start) -> Result<Option<(Command, Beginning)>, Refusal> {
-    let TaskOptions { hub_models, only_downloads, has_other_architectures, .. } =
+    let TaskOptions { hub_models, only_downloads, has_other_architectures, adapts_python, .. } =
         start.command.options();
+    let work = Path::new(os(&start.folder)).join(WORK);
+    let adapts_python_in = adapts_python.then(|| work.clone().into());
 
     // The folder in which something is installed.
     let cache = match start.cache.as_ref().filter(|_| start.command.needs_installation()) {
         Some(cache) => Path::new(os(cache)).to_owned(),
         None if start.command.terminal
+            || adapts_python
             || !hub_models.is_empty()
             || python::may_be_used(&start.command.args) =>
         {
-            Path::new(os(&start.folder)).join(WORK)
+            work
         }
         None => return Ok(None),
     };
     let mut beginning = Beginning::new().map_err(node_failure)?;
     let mut command = own_program(PREPARE).map_err(node_failure)?;
     command.arg(beginning.argument()).arg(cache);
-    let orders = PrepareOptions { hub_models, only_downloads, has_other_architectures };
+    let orders =
+        PrepareOptions { hub_models, only_downloads, has_other_architectures, adapts_python_in };
     command.arg(serde_json::to_string(&orders).map_err(node_failure)?);
     match (&start.command.image, &start.command.packages) {
         (Some(image), _) => {
@@ -368,6 +374,10 @@ pub fn prepare_main(arguments: &[OsString]) -> ExitCode {
         packages::download(tool, cache, Path::new(what));
         return ExitCode::SUCCESS;
     }
+    // If that fails, for example on a full disk, the command may still work.
+    let work = orders.adapts_python_in.as_ref().map(Path::new);
+    let for_python = work.and_then(|work| python::folder_for_any_python(work).ok());
+
     let in_place = |(command, place)| (command, Some(place));
     let prepared = match tool.to_str() {
         Some(NO_LIST) => {
@@ -381,6 +391,9 @@ pub fn prepare_main(arguments: &[OsString]) -> ExitCode {
             // An image may have chosen a folder.
             if command.get_envs().all(|(name, _)| name != KERNEL_CACHE) {
                 command.envs(kernel_cache.map(|folder| (KERNEL_CACHE, folder)));
+            }
+            if let Some(folder) = &for_python {
+                python::add_to_path(&mut command, folder);
             }
             if goes_online {
                 command.env_remove(HUB_OFFLINE);

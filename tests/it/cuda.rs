@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Stdio;
 
-use crate::live::mesh::Mesh;
+use crate::live::mesh::{Mesh, Node};
 use fake_nvml::{Gpu, Scenario, code as nvml};
 use gpuvine::api::{GpuStatus, GpuView};
 use test_support::port;
@@ -97,6 +97,59 @@ async fn a_gpu_that_did_not_open_at_the_start_is_offered_when_it_does() {
     until(alpha, "one is free", |gpus| states(gpus) == [GpuStatus::Broken, GpuStatus::Free]).await;
     driver.play(&Scenario::new([0, 1].map(Gpu::numbered))).unwrap();
     until(alpha, "both are free", |gpus| states(gpus) == [GpuStatus::Free; 2]).await;
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn the_first_job_waits_for_a_driver_that_starts_slowly() {
+    let mut mesh = Mesh::empty().unwrap();
+    let path = mesh.root().join("lock");
+    let lock = fs::File::create(&path).unwrap();
+    lock.lock().unwrap();
+    let slow = Scenario { start_lock: Some(path.display().to_string()), ..working() };
+    mesh.add_with_driver(&program(), "alpha", &slow).await.unwrap();
+    let alpha = &mesh.nodes[0];
+    alpha.output(&["submit", "--name=first", "--", "true"]).await.unwrap();
+
+    // A later reading that takes so long counts as hung.
+    alpha.output(&["run", "-G0", "--begin", "+12s", "--", "true"]).await.unwrap();
+    lock.unlock().unwrap();
+    alpha.output(&["wait", "first"]).await.unwrap();
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_gpu_that_is_gone_after_a_restart_is_shown_until_it_is_replaced_or_forgotten() {
+    let with =
+        |numbers: &[u8]| Scenario::new(Vec::from_iter(numbers.iter().copied().map(Gpu::numbered)));
+    let (mut mesh, driver) = mesh(&with(&[0, 1, 2]), &program()).await;
+    let alpha = &mut mesh.nodes[0];
+    until(alpha, "all are free", |gpus| states(gpus) == [GpuStatus::Free; 3]).await;
+    let restart = async |alpha: &mut Node, numbers: &[u8], expected: &[GpuStatus]| {
+        alpha.leave().await.unwrap();
+        driver.play(&with(numbers)).unwrap();
+        alpha.start(None).await.unwrap();
+        until(alpha, "the GPUs are known", |gpus| states(gpus) == expected).await
+    };
+
+    let one_missing = [GpuStatus::Free, GpuStatus::Free, GpuStatus::Broken];
+    for _ in 0..2 {
+        let gpus = restart(alpha, &[0, 2], &one_missing).await;
+        assert_eq!(gpus[2].uuid, Gpu::numbered(1).uuid);
+    }
+    let nodes = alpha.output(&["nodes"]).await.unwrap();
+    assert!(nodes.contains("1 of 3 GPUs missing"), "{nodes}");
+    let advice = text(&gpuvine(alpha, &["doctor"], b"").await.stdout);
+    assert!(
+        advice.contains("is missing since a restart") && advice.contains("known-gpus"),
+        "{advice}"
+    );
+
+    restart(alpha, &[0, 7, 2], &[GpuStatus::Free; 3]).await;
+    restart(alpha, &[0, 2], &one_missing).await;
+    fs::remove_file(alpha.dir.join("known-gpus")).unwrap();
+    restart(alpha, &[0, 2], &[GpuStatus::Free; 2]).await;
     mesh.stop().await.unwrap();
 }
 

@@ -16,6 +16,7 @@ mod admission;
 mod adopt;
 mod apart;
 mod arrays;
+mod assumptions;
 mod board;
 mod brevity;
 mod cancel;

@@ -10,6 +10,7 @@ mod lists;
 mod projects;
 mod shells;
 mod tools;
+mod torch;
 
 use std::fs;
 use std::path::{Path, PathBuf};

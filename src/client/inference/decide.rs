@@ -3,6 +3,7 @@
 //! Options win over inference. Whatever sends, installs or occupies more needs the user's consent;
 //! without it, the decision has the reason, but not the effect.
 
+mod assumptions;
 mod dependencies;
 mod files;
 mod gpus;
@@ -35,7 +36,8 @@ pub(in crate::client) fn decide(
     options: &JobOptions,
     consent: &Consent,
 ) -> Decision {
-    let mut decision = Decision { list: facts.list.clone(), ..Decision::default() };
+    let mut decision =
+        Decision { list: facts.list.clone(), venv: facts.venv.clone(), ..Decision::default() };
     note_options(options, &mut decision);
 
     if let Some(project) = &facts.project {
@@ -46,6 +48,7 @@ pub(in crate::client) fn decide(
         decide_results(case, &mut decision);
         gpus::decide(case, &mut decision);
     }
+    assumptions::decide(&facts.assumptions, options, &mut decision);
     decision.torch = torch::decide(facts, options, &decision);
     decision
 }

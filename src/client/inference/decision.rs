@@ -25,7 +25,15 @@ pub(in crate::client) struct Decision {
     pub(in crate::client) list: Option<PathBuf>,
     pub(in crate::client) environment: Option<UserEnvironment>,
     /// The build of torch that those packages have, if that is known here.
-    pub(in crate::client) torch: Option<TorchBuild>,
+    pub(in crate::client) torch: Option<TorchRequest>,
+    /// The place of the user's virtual environment in the project.
+    pub(in crate::client) venv: Option<PathBuf>,
+    /// The variables of Slurm that the job does not get.
+    pub(in crate::client) unset_variables: Vec<&'static str>,
+    /// Whether the node has to adapt Python also outside of the environments that it creates.
+    pub(in crate::client) adapts_python: bool,
+    /// The lines of the job's code that may not work on a node, each as a message.
+    pub(in crate::client) warnings: Vec<String>,
     pub(in crate::client) files: Additions,
     /// Further values of `--data`. A job has values for `--out` and `--gpus` only if no option has.
     pub(in crate::client) data: Vec<Data>,
@@ -37,6 +45,13 @@ pub(in crate::client) struct Decision {
     /// Whether the node names the files that the job writes where no download finds them.
     pub(in crate::client) names_leftovers: bool,
     pub(in crate::client) reasons: Vec<Reason>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::client) struct TorchRequest {
+    pub(in crate::client) build: TorchBuild,
+    /// Whether the job may get another build. A guess chooses among nodes, but refuses no job.
+    pub(in crate::client) is_guess: bool,
 }
 
 /// One line of a decision.

@@ -41,7 +41,7 @@ pub(crate) fn hint(job: &JobView, output: &str) -> Option<String> {
 }
 
 fn missing_package(output: &str, project: &Project) -> Option<String> {
-    let prefix = environment::find(project, &["python".into()], None)?;
+    let prefix = environment::find(project, &["python".into()], &[], None)?;
     let site = site_packages(&prefix)?;
     let is_part = |letter: char| letter.is_alphanumeric() || letter == '_';
 

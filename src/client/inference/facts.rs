@@ -35,10 +35,22 @@ pub(in crate::client) struct Facts {
     pub(super) listed: Listed,
     /// `None` if only a node can tell which torch the list installs.
     pub(super) torch: Option<ListedTorch>,
+    /// Set if the user's environment takes the place of a script's `# /// script` comment.
+    pub(in crate::client) script: Option<ScriptComment>,
+    /// The place of the user's virtual environment in the project.
+    pub(super) venv: Option<PathBuf>,
+    pub(super) assumptions: Assumptions,
     /// The paths that the job would not get by itself.
     pub(super) candidates: Vec<Candidate>,
     /// Without those that `--out` names, and those that git ignores.
     pub(super) unasked: Unasked,
+}
+
+#[derive(Clone, Debug)]
+pub(in crate::client) struct ScriptComment {
+    /// The script, relative to the folder in which the command starts.
+    pub(super) file: PathBuf,
+    pub(super) packages: BTreeSet<String>,
 }
 
 /// A virtual environment, or one of conda.
@@ -107,13 +119,52 @@ pub(super) struct Listed {
 }
 
 /// What the project's list of packages says about torch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct ListedTorch {
+    /// Its line for torch. The specifier is empty if it takes any version, or does not name torch.
+    pub(super) requirement: Requirement,
+    pub(super) source: TorchSource,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum TorchSource {
+    #[default]
+    Pypi,
+    /// PyPI, but the list also pins the libraries of one build, as after `pip freeze`.
+    Frozen,
+    /// `uv.lock`, which decides alone.
+    Lock,
+    /// Conda, or an index of the list. With the build that the index is named after, such as
+    /// `cu121`.
+    Own(Option<String>),
+}
+
+/// The start-up code of a training that tests whether a variable of Slurm is set.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum ListedTorch {
-    /// It takes any version, or does not name torch.
-    Open,
-    Pinned(String),
-    /// `uv.lock` has this version.
-    Locked(String),
+pub(super) struct SlurmTest {
+    pub(super) variable: &'static str,
+    pub(super) file: String,
+    /// Other code of the job that needs the value of the variable.
+    pub(super) reader: Option<String>,
+}
+
+/// A line of a script that sets `CUDA_VISIBLE_DEVICES` to fixed numbers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct DeviceChoice {
+    /// Such as `run.sh line 3`.
+    pub(super) place: String,
+    pub(super) devices: Vec<u32>,
+}
+
+/// What the code of a job assumes about its machine.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Assumptions {
+    pub(super) slurm_tests: Vec<SlurmTest>,
+    pub(super) device_choices: Vec<DeviceChoice>,
+    /// Whether the code chooses GPUs, or starts a program that does.
+    pub(super) chooses_devices: bool,
+    /// The lines that activate an environment outside of the project, such as `run.sh line 2`.
+    pub(super) outside_environments: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

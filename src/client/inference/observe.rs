@@ -1,21 +1,27 @@
 //! Reads what a decision needs from the user's machine. It runs no program, because the project and
 //! an environment in it may come from somebody else.
 
+mod assumptions;
+mod code;
 mod conda;
 pub(super) mod environment;
 mod list;
 mod metadata;
 mod paths;
+mod script;
 mod torch;
 
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use super::facts::{Facts, ListedTorch};
-use crate::client::job::Job;
-use crate::client::project::{Scan, list_project, packages};
+use self::code::Code;
+use super::facts::{Facts, ListedTorch, ScriptComment};
+use crate::client::job::{Job, JobOptions};
+use crate::client::project::packages::{self, Needs};
+use crate::client::project::{Project, Scan, list_project};
 use crate::client::start_files::Named;
 use crate::client::{Error, index_of};
+use crate::fs::lexical::normalized;
 
 /// What was read.
 #[derive(Default)]
@@ -45,35 +51,37 @@ pub(in crate::client) fn observe(
     let options = &job.options;
     let Some(project) = &named.project else {
         let list = packages::on_node(options.deps.as_deref(), options.chdir.is_some())?;
-        return Ok(Observed { facts: Facts { list, ..Facts::default() }, scan: None });
+        let assumptions = assumptions::read(&[Code::of_command(&options.command)], job);
+        return Ok(Observed { facts: Facts { list, assumptions, ..Facts::default() }, scan: None });
     };
     let earlier = named.earlier(options);
     let scan = list_project(&project.root, &named.places(), earlier.as_ref())?;
+    let command = if job.typed.is_empty() { &options.command } else { &job.typed };
+    let code = code::find(command, project, &scan);
+
     let follows_environment =
         depth != Depth::Project && options.image.is_none() && options.deps.is_none();
     let find_environment = |list: Option<&Path>| {
-        follows_environment.then(|| environment::find(project, &options.command, list))?
+        follows_environment.then(|| environment::find(project, &options.command, &code, list))?
     };
-    let programs = find_environment(None).map(|prefix| prefix.join("bin"));
-    let needs = packages::of_project(
-        options.deps.as_deref(),
-        project,
-        &|path| scan.has(path),
-        &options.command,
-        programs.as_deref(),
-    )?;
+    let (needs, script) = needs(options, project, &scan, find_environment(None))?;
     let list = if options.image.is_none() { needs.list } else { None };
     let torch = match &list {
         _ if options.gpu_count() == 0 => None,
         Some(list) => torch::read(&project.root.join(&project.folder).join(list)),
-        None => Some(ListedTorch::Open),
+        None => Some(ListedTorch::default()),
     };
-    let mut facts = Facts { list, torch, ..Facts::default() };
+
+    let mut assumptions = assumptions::read(&code, job);
+    if !job.is_for_slurm {
+        assumptions.outside_environments = environment::activated_outside(project, &code);
+    }
+    let venv = environment::place_in_project(project, &code, &scan);
+    let mut facts = Facts { list, torch, script, venv, assumptions, ..Facts::default() };
     if depth == Depth::Project {
         return Ok(Observed { facts, scan: Some(scan) });
     }
 
-    let command = if job.typed.is_empty() { &options.command } else { &job.typed };
     let words = words_of(options.assignments.iter().chain(command));
     if needs.runs_code {
         let results = index_of(&project.root).larger_than(0);
@@ -105,6 +113,36 @@ pub(in crate::client) fn observe(
         ..facts
     };
     Ok(Observed { facts, scan: Some(scan) })
+}
+
+/// What the command needs from its project. `prefix` is the user's environment. If that takes the
+/// place of a script's comment, the comment is returned as well.
+fn needs(
+    options: &JobOptions,
+    project: &Project,
+    scan: &Scan,
+    prefix: Option<PathBuf>,
+) -> Result<(Needs, Option<ScriptComment>), Error> {
+    let programs = prefix.as_ref().map(|prefix| prefix.join("bin"));
+    let needs_with = |has: &dyn Fn(&[u8]) -> bool| {
+        let deps = options.deps.as_deref();
+        packages::of_project(deps, project, has, &options.command, programs.as_deref())
+    };
+    let needs = needs_with(&|path| scan.has(path))?;
+
+    let is_script = |list: &PathBuf| list.extension().is_some_and(|extension| extension == "py");
+    let (Some(file), Some(prefix)) = (needs.list.clone().filter(is_script), prefix) else {
+        return Ok((needs, None));
+    };
+    let script = normalized(&project.folder.join(&file));
+    let packages = environment::read(&prefix, project, scan).and_then(|environment| {
+        script::packages_in_environment(&project.root.join(&script), &options.command, &environment)
+    });
+    let Some(packages) = packages else { return Ok((needs, None)) };
+
+    let script = script.as_os_str().as_encoded_bytes();
+    let needs = needs_with(&|path| path != script && scan.has(path))?;
+    Ok((needs, Some(ScriptComment { file, packages })))
 }
 
 /// The words of a command. A line for a shell counts as its own words.

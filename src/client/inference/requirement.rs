@@ -3,6 +3,7 @@
 
 use std::cmp::Ordering;
 
+use crate::model::torch::split_build;
 use crate::model::user_environment::{normalized_name, split_name};
 
 /// Values of platform markers that neither a user's machine nor a node has.
@@ -52,6 +53,12 @@ impl Requirement {
         (!version.contains([',', '*'])).then_some(version)
     }
 
+    /// Whether it surely allows a version. Only the numbers of releases are compared.
+    pub(super) fn allows(&self, version: &str) -> bool {
+        let mut clauses = self.specifier.split(',').filter(|clause| !clause.trim().is_empty());
+        clauses.all(|clause| clause_allows(clause.trim(), version) == Some(true))
+    }
+
     /// Whether it holds on the user's machine or on a node, for this Python and these extras.
     pub(super) fn applies(&self, python: &str, extras: &[String]) -> bool {
         let alternatives =
@@ -63,6 +70,28 @@ impl Requirement {
         (!needs_extra || of_extras.any(|clause| extras.contains(&normalized_name(clause.value))))
             && alternatives.into_iter().any(|mut all| all.all(|clause| clause.holds(python)))
     }
+}
+
+/// `None` for an operator or a version that is not understood here.
+fn clause_allows(clause: &str, version: &str) -> Option<bool> {
+    let (operator, bound) = clause.split_at(clause.find(|sign: char| sign.is_ascii_digit())?);
+    let order = release_numbers(version)?.cmp(&release_numbers(bound)?);
+    match operator.trim() {
+        "<" => Some(order.is_lt()),
+        "<=" => Some(order.is_le()),
+        "!=" => Some(order.is_ne()),
+        ">=" => Some(order.is_ge()),
+        ">" => Some(order.is_gt()),
+        _ => None,
+    }
+}
+
+/// The numbers of a version such as `2.6.0+cu124`, without the zeros at its end.
+fn release_numbers(version: &str) -> Option<Vec<u32>> {
+    let parts = split_build(version).0.split('.');
+    let mut numbers: Vec<u32> = parts.map(|part| part.parse().ok()).collect::<Option<_>>()?;
+    while numbers.pop_if(|number| *number == 0).is_some() {}
+    Some(numbers)
 }
 
 /// Splits `[a,b]>=1` into its extras and the rest.

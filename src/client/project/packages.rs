@@ -418,18 +418,6 @@ pub(in crate::client) async fn unless_too_new(
     Ok(None)
 }
 
-/// The place of the user's virtual environment in the project, which scripts may activate.
-pub(in crate::client) fn environment(project: &Project, sent: &Manifest) -> Option<PathBuf> {
-    let mut places = project
-        .folder
-        .ancestors()
-        .flat_map(|it| [".venv", "venv", "env"].map(|name| it.join(name)));
-    places.find(|it| {
-        project.root.join(it).join("pyvenv.cfg").exists()
-            && sent.find(it.as_os_str().as_bytes()).is_none()
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;

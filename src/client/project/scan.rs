@@ -103,6 +103,11 @@ impl Scan {
         self.find(path).is_some()
     }
 
+    /// The paths of the files that are sent.
+    pub(in crate::client) fn files(&self) -> impl Iterator<Item = &[u8]> {
+        self.found.iter().filter(|found| found.stamp().is_some()).map(|found| &found.path[..])
+    }
+
     fn find(&self, path: &[u8]) -> Option<&Found> {
         let position = self.found.binary_search_by(|found| found.path.as_slice().cmp(path));
         self.found.get(position.ok()?)

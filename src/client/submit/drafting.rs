@@ -37,6 +37,8 @@ pub(crate) struct Draft {
     pub(super) index_version: Option<(u64, u64)>,
     /// The list of packages, relative to the folder in which the command starts.
     pub(super) list: Option<PathBuf>,
+    /// The place of the user's virtual environment in the project.
+    pub(super) venv: Option<PathBuf>,
     pub(super) brings_new_files: bool,
     pub(super) submission: Option<Box<Submission>>,
     pub(crate) reasons: Vec<Reason>,
@@ -60,7 +62,9 @@ impl Sender<'_> {
         let (mut scan, mut decision) = Box::pin(self.observe_and_decide(&job, &named)).await?;
         task.names_leftovers = decision.names_leftovers && !self.quiet;
         apply(&mut decision, &mut job.options, &mut named, &mut task, listed_at)?;
-        job.details.requirements.torch = decision.torch;
+        task.adapts_python = decision.adapts_python;
+        job.details.requirements.torch = decision.torch.map(|torch| torch.build);
+        decision.warnings.iter().for_each(|warning| self.progress.message(&printable(warning)));
         self.tell_lost_results(&job, named.project.is_some());
 
         let options = job.options.clone();
@@ -74,7 +78,14 @@ impl Sender<'_> {
         if is_interactive && !options.is_explained {
             submit.add_variable(JOB_NAME.as_bytes(), interactive::NAME);
         }
+        for name in &decision.unset_variables {
+            submit.add_variable(name.as_bytes(), b"");
+        }
 
+        let has_guess = decision.torch.is_some_and(|torch| torch.is_guess);
+        if has_guess && !Box::pin(self.surely_fits(&submit)).await {
+            submit.details.requirements.torch = None;
+        }
         if submit.details.requirements.image.is_some() && !options.is_explained {
             Box::pin(self.check_fit(&submit)).await?;
         }
@@ -92,7 +103,7 @@ impl Sender<'_> {
         scan.take_if(|_| others.as_ref().is_some_and(|others| others.may_have_arrived));
 
         let start = Box::pin(self.start_files(named, &options, others.as_ref(), service)).await?;
-        let Decision { list, brings_new_files, reasons, .. } = decision;
+        let Decision { list, venv, brings_new_files, reasons, .. } = decision;
         Ok(Draft {
             submit,
             options,
@@ -101,6 +112,7 @@ impl Sender<'_> {
             scan,
             index_version,
             list,
+            venv,
             brings_new_files,
             submission,
             reasons,
@@ -210,7 +222,7 @@ impl Sender<'_> {
         };
 
         let Observed { mut facts, mut scan } = observe(job, named, depth)?;
-        if facts.runs_code && (may_ask || consent.has_answers()) {
+        if facts.runs_code && (may_ask || consent.has_answers() || facts.script.is_some()) {
             facts.old_node = self.old_node().await?;
         }
         let mut decision = decide(&facts, options, &consent);
@@ -236,6 +248,12 @@ impl Sender<'_> {
             Some(why) => Err(Error::usage(printable(&why))),
             None => Ok(()),
         }
+    }
+
+    /// Whether the daemon confirms that a node meets the requirements of a job.
+    async fn surely_fits(&self, submit: &Submit) -> bool {
+        let explained = self.client.explain(submit).await;
+        explained.is_ok_and(|explained| explained.command_line.details.unfit.is_none())
     }
 
     /// The name of a node before 0.4 that may get a job of this machine.

@@ -7,6 +7,7 @@
 
 mod inventory;
 mod programs;
+mod roster;
 #[cfg(test)]
 mod tests;
 
@@ -22,6 +23,8 @@ use tokio::time::timeout;
 
 pub(crate) use self::inventory::{inventory, probe, simulated};
 use self::programs::Ignored;
+pub(crate) use self::roster::ROSTER;
+use self::roster::Roster;
 use super::memory::memory;
 use super::unix_users;
 use crate::clock;
@@ -60,6 +63,10 @@ const PATIENCE_FOR_CUDA: Duration = Duration::from_secs(8);
 
 /// The GPU driver is considered hung after this time.
 const HANGS: Duration = Duration::from_secs(10);
+
+/// The same for the first reading. Without persistence mode, the driver needs seconds for each GPU.
+/// Until then, the node's GPUs are unknown, and jobs wait for them.
+const STARTS_WITHIN: Duration = Duration::from_mins(2);
 
 /// Size of the cache of user names.
 const NAMES_MAX: usize = 64;
@@ -108,6 +115,7 @@ struct Facts {
     amd: BTreeSet<GpuUuid>,
     /// See [`Reading::driver_version`].
     driver_version: Option<String>,
+    cuda_max: Option<u8>,
     /// The GPUs on which CUDA does not start, and why.
     without_cuda: BTreeMap<GpuUuid, String>,
     /// See [`Reading::has_gap`].
@@ -273,6 +281,7 @@ impl Gpus {
             amd: amd.clone(),
             has_nvidia: amd.len() < capabilities.len(),
             driver_version: driver_version.clone(),
+            cuda_max: latest.facts.cuda_max,
             has_gap: *has_gap,
             uses_mps: false,
         }
@@ -304,12 +313,13 @@ struct Seen {
 pub(crate) fn start(mut inventory: Inventory, config: &Config) -> io::Result<(Gpus, Looker)> {
     let ignored =
         Ignored { below: config.gpu_ignored_bytes, programs: config.gpu_ignored_programs.clone() };
+    let mut roster = Roster::open(config);
     let (driver, mut asked) = mpsc::channel::<(Query, oneshot::Sender<Seen>)>(1);
     // Not a thread of the runtime, because the runtime would wait for it at shutdown.
     std::thread::Builder::new().name("gpus".into()).spawn(move || {
         while let Some((query, reply)) = asked.blocking_recv() {
             // Fails only while the daemon is stopping.
-            let _ = reply.send(see(inventory(query), &ignored));
+            let _ = reply.send(see(roster.complete(inventory(query)), &ignored));
         }
     })?;
     let (latest, watched) = watch::channel(Latest::default());
@@ -325,6 +335,7 @@ impl Looker {
         let mut gpus = Vec::new();
         // The latest that the driver has said. It may hang, and lack a GPU when it answers again.
         let mut before = Conditions::new();
+        let mut patience = STARTS_WITHIN;
         loop {
             let began = clock::now();
             // The core must know first that a reading starts: see `ledger::Input::Looking`.
@@ -337,10 +348,10 @@ impl Looker {
             if self.driver.send((query, reply)).await.is_err() {
                 break;
             }
-            let seen = match timeout(HANGS, &mut answer).await {
+            let seen = match timeout(patience, &mut answer).await {
                 Ok(seen) => seen,
                 Err(_elapsed) => {
-                    tracing::warn!("the GPU driver has not responded for {} s", HANGS.as_secs());
+                    tracing::warn!("the GPU driver has not responded for {} s", patience.as_secs());
                     self.latest.send_replace(Latest::default());
                     inbox.input(broken(&gpus)).await;
                     answer.await
@@ -348,8 +359,10 @@ impl Looker {
             };
             // Fails only if reading the GPUs panics.
             let Ok(mut seen) = seen else { break };
+            patience = HANGS;
             name_users(&mut seen, &mut names).await;
             seen.add_vanished(&mut before);
+            inbox.tell(Request::CudaMax(seen.facts.cuda_max)).await;
             inbox.input(Input::Inventory(seen.gpus.clone(), seen.note)).await;
             let Seen { figures, facts, conditions, .. } = seen;
             let by_tasks = facts.by_tasks.clone();
@@ -423,6 +436,7 @@ fn see(reading: Reading, ignored: &Ignored) -> Seen {
     let note = reading.note.or(reading.warning);
     let mut seen = Seen { note, is_checking: reading.is_checking, ..Seen::default() };
     seen.facts.driver_version = reading.driver_version;
+    seen.facts.cuda_max = reading.cuda_max;
     seen.facts.has_gap = reading.has_gap;
     for device in reading.gpus {
         let Device { uuid, index, model, capability, memory_bytes, .. } = device;

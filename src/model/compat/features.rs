@@ -72,6 +72,8 @@ pub(crate) enum Feature {
     Steps,
     /// It gives a terminal to a command.
     Terminals,
+    /// It installs the build of torch that the user's environment has.
+    TorchBuilds,
 }
 
 impl Report {
@@ -99,6 +101,7 @@ impl Report {
             Feature::SharedGpus => self.shares_gpus,
             Feature::Steps => self.runs_steps,
             Feature::Terminals => self.gives_terminals,
+            Feature::TorchBuilds => Release::of(&self.software) > Release::V0_4,
             Feature::CloudGpuNames
             | Feature::Departures
             | Feature::GraceCaps

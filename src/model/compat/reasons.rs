@@ -62,6 +62,7 @@ pub(crate) enum Fault {
     DriverUpdated,
     GpuDenied,
     GpuLost,
+    GpuMissing,
     MaskHidesAll,
     MigWithoutSlices,
     NeedsReset,
@@ -86,6 +87,7 @@ impl Fault {
             }
             Self::GpuDenied => "no permission to use it",
             Self::GpuLost => "lost: ",
+            Self::GpuMissing => "missing since a restart",
             Self::MaskHidesAll => "the daemon's CUDA_VISIBLE_DEVICES hides all GPUs",
             Self::MigWithoutSlices => "MIG is enabled, but there are no slices",
             Self::NeedsReset => "needs a reset",

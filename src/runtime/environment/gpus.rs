@@ -16,6 +16,12 @@ pub(in crate::runtime) const MAKER: &str = "GPUVINE_GPU_MAKER";
 /// The variable with the version of NVIDIA's driver, such as `570.86.15`. WSL has no file with it.
 pub(in crate::runtime) const DRIVER: &str = "GPUVINE_GPU_DRIVER";
 
+/// The variable with the newest major version of CUDA that the node supports, such as `12`.
+pub(in crate::runtime) const CUDA_MAX: &str = "GPUVINE_GPU_CUDA";
+
+/// The variable with the values that `CUDA_VISIBLE_DEVICES` may have. Scripts overwrite that one.
+pub(in crate::runtime) const OWN_DEVICES: &str = "GPUVINE_VISIBLE_DEVICES";
+
 /// What a node knows of the GPUs of a task, and of its others.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GpuFacts {
@@ -31,6 +37,8 @@ pub(crate) struct GpuFacts {
     pub(crate) has_nvidia: bool,
     /// The version of NVIDIA's driver, if it is known.
     pub(crate) driver_version: Option<String>,
+    /// The newest major version of CUDA that tasks can use, if it is known.
+    pub(crate) cuda_max: Option<u8>,
     /// Whether a GPU of the node is broken, so that CUDA may count the others differently.
     pub(crate) has_gap: bool,
     /// Whether the task is a client of MPS, whose server counts the GPUs in its own way.
@@ -47,14 +55,17 @@ pub(super) fn variables(gpus: &[Gpu], facts: &GpuFacts, share_bytes: Option<u64>
     let hides_others = facts.files.as_ref().is_some_and(|files| !files.is_empty());
 
     // Each maker counts its own GPUs from 0.
-    let of_nvidia = match &nvidia[..] {
+    let has_slice = nvidia.iter().any(|(uuid, _)| uuid.is_slice());
+    let own_devices = match &nvidia[..] {
         [] => NONE.to_owned(),
-        gpus if facts.uses_mps || gpus.iter().any(|(uuid, _)| uuid.is_slice()) => uuids(gpus),
+        gpus if facts.uses_mps => uuids(gpus),
         // Some programs do not understand UUIDs. CUDA counts only the GPUs that it can open.
         gpus if hides_others => join(0..gpus.len()),
-        gpus if facts.has_gap => uuids(gpus),
+        gpus if facts.has_gap || has_slice => uuids(gpus),
         gpus => indices(gpus),
     };
+    // NVIDIA documents only UUIDs for MIG slices.
+    let of_nvidia = if has_slice { uuids(&nvidia) } else { own_devices.clone() };
     let of_amd = match &amd[..] {
         [] => NONE.to_owned(),
         gpus if hides_others => join(0..gpus.len()),
@@ -80,10 +91,10 @@ pub(super) fn variables(gpus: &[Gpu], facts: &GpuFacts, share_bytes: Option<u64>
         // HIP would also read the variable of CUDA, but Ray does not.
         variables.push(pair("HIP_VISIBLE_DEVICES", &of_amd));
     }
-    if let Some(version) = &facts.driver_version
-        && !nvidia.is_empty()
-    {
-        variables.push(pair(DRIVER, version));
+    if !nvidia.is_empty() {
+        variables.push(pair(OWN_DEVICES, &own_devices));
+        variables.extend(facts.driver_version.as_ref().map(|version| pair(DRIVER, version)));
+        variables.extend(facts.cuda_max.map(|version| pair(CUDA_MAX, &version)));
     }
     if !gpus.is_empty() {
         variables.push(pair(MAKER, if facts.is_amd { "amd" } else { "nvidia" }));
@@ -138,6 +149,17 @@ mod tests {
         assert_eq!(visible("GPU-a", &broken), "GPU-a unset");
         let hidden = GpuFacts { files: Some(vec!["/dev/nvidia2".into()]), ..broken };
         assert_eq!(visible("GPU-a", &hidden), "0 unset");
+    }
+
+    #[test]
+    fn a_slice_has_a_number_only_if_the_others_are_hidden() {
+        let hidden = Some(vec!["/dev/nvidia2".into()]);
+        for (files, expected) in [(None, "MIG-a"), (hidden, "0")] {
+            let facts = GpuFacts { files, ..GpuFacts::default() };
+            let variables = variables(&[(GpuUuid("MIG-a".into()), 2)], &facts, None);
+            assert!(variables.contains(&pair(OWN_DEVICES, expected)));
+            assert_eq!(visible("MIG-a", &facts), "MIG-a unset");
+        }
     }
 
     #[test]

@@ -20,6 +20,7 @@ mod poetry;
 mod pyproject;
 mod requirements;
 mod sharing;
+mod torch;
 mod uv_lock;
 
 use std::ffi::{OsStr, OsString};
@@ -88,6 +89,8 @@ struct Installation<'a> {
     /// requirement.
     constraints: Option<PathBuf>,
     overrides: Option<PathBuf>,
+    /// The index of PyTorch from which uv takes torch, if the node has chosen one.
+    torch_backend: Option<String>,
     /// Whether builds can import the packages that are installed already.
     builds_see_packages: bool,
     /// The uv that adds Python packages to a conda environment.
@@ -118,12 +121,7 @@ pub(super) fn install(
     let mut installation = Installation::new(candidates, cache, list, &wanted)?;
     let (place, mut variables) = telling(described(list), || installation.choose_place(array))?;
     let prefix = installation.prefix(&variables);
-    let source = match format {
-        Format::Conda | Format::Pixi => cuda::Source::Conda,
-        Format::UvLock | Format::Script => cuda::Source::Locked,
-        _ => cuda::Source::Open,
-    };
-    cuda::check_installed(&prefix, source)?;
+    cuda::check_installed(&prefix, torch::request(list, &wanted))?;
     super::python::stand_in(&prefix, &place.folder.join("bin"))?;
     if installation.is_shared || place.folder.join(uv_lock::EXPORTED).exists() {
         // `uv run` would install the project of this element for all, or lock it for the mirror.
@@ -152,6 +150,7 @@ impl<'a> Installation<'a> {
             wanted,
             constraints: None,
             overrides: None,
+            torch_backend: None,
             builds_see_packages: false,
             uv_in_conda: None,
             builds: BuildKind::prepare(cache, list, wanted)?,

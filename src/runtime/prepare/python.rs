@@ -1,6 +1,6 @@
 //! What every Python environment of a job gets besides its packages: a pip that installs into it,
-//! and a hint after a failed import. A job without a list gets such an environment on top of the
-//! node's Python.
+//! a hint after a failed import, and `python/launch.py`. A job without a list gets such an
+//! environment on top of the node's Python.
 //!
 //! This writes a few small files and starts no program. `python/startup.py` does the rest on
 //! demand.
@@ -26,7 +26,15 @@ use crate::runtime::storage::task_folders::remove;
 const STARTUP: &str = include_str!("python/startup.py");
 
 /// Python runs the lines of a `.pth` file that begin with `import` when it starts.
-const LOAD: &str = "import sys; sys.version_info >= (3, 7) and __import__('_gpuvine_job')\n";
+const LOAD: &str = "import sys; sys.version_info >= (3, 7) and \
+    (__import__('_gpuvine_job'), __import__('_gpuvine_launch'))\n";
+
+/// The names and the contents of the modules that adapt a Python process to its job.
+const LAUNCH: (&str, &str) = ("_gpuvine_launch.py", include_str!("python/launch.py"));
+const CUSTOMIZE: (&str, &str) = ("sitecustomize.py", include_str!("python/sitecustomize.py"));
+
+/// The folder with those two modules, in the private folder of a task.
+const FOR_ANY_PYTHON: &str = ".gpuvine-launch";
 
 /// The environment of a job without a list, in the private folder of its task. Its name begins like
 /// those of files that never travel.
@@ -71,14 +79,39 @@ impl Python<'_> {
         // A string of JSON is one of Python, too.
         let advice = serde_json::Value::from(printable(advice));
         let cache = serde_json::Value::from(self.cache.to_string_lossy());
-        let (module, code) =
-            (site.join("_gpuvine_job.py"), format!("{STARTUP}\n\nstart({advice}, {cache})\n"));
-        // With a new time, Python would compile it again.
-        if !fs::read(&module).is_ok_and(|known| known == code.as_bytes()) {
-            fs::write(module, code)?;
-        }
+        let code = format!("{STARTUP}\n\nstart({advice}, {cache})\n");
+        write_module(&site, ("_gpuvine_job.py", &code))?;
+        write_module(&site, LAUNCH)?;
         fs::write(site.join("_gpuvine_job.pth"), LOAD)
     }
+}
+
+fn write_module(folder: &Path, (name, code): (&str, &str)) -> io::Result<()> {
+    let module = folder.join(name);
+    // With a new time, Python would compile it again.
+    let is_there = fs::read(&module).is_ok_and(|known| known == code.as_bytes());
+    if is_there { Ok(()) } else { fs::write(module, code) }
+}
+
+/// Creates a folder that adapts every Python that has it in `PYTHONPATH`, such as that of an image
+/// or of a conda environment of the node. `work` is the private folder of the task.
+pub(super) fn folder_for_any_python(work: &Path) -> io::Result<PathBuf> {
+    let folder = work.join(FOR_ANY_PYTHON);
+    fs::create_dir_all(&folder)?;
+    write_module(&folder, LAUNCH)?;
+    write_module(&folder, CUSTOMIZE)?;
+    Ok(folder)
+}
+
+/// Adds a folder to the end of a command's `PYTHONPATH`.
+pub(super) fn add_to_path(command: &mut Command, folder: &Path) {
+    const NAME: &str = "PYTHONPATH";
+
+    let of_command = command.get_envs().find(|(name, _)| *name == NAME);
+    let of_command = of_command.and_then(|(_, value)| value).map(OsStr::to_owned);
+    let before = of_command.or_else(|| std::env::var_os(NAME)).filter(|path| !path.is_empty());
+    let folders: Vec<OsString> = before.into_iter().chain([folder.into()]).collect();
+    command.env(NAME, folders.join(":".as_ref()));
 }
 
 /// The folder with the packages of an environment.

@@ -80,6 +80,14 @@ extern "C" fn cuInit(_flags: c_uint) -> c_uint {
 }
 
 #[unsafe(no_mangle)]
+extern "C" fn cuDriverGetVersion(version: &mut c_int) -> c_uint {
+    answer("cuDriverGetVersion", |scenario| {
+        *version = scenario.cuda_version();
+        Ok(())
+    })
+}
+
+#[unsafe(no_mangle)]
 extern "C" fn cuGetErrorString(code: c_uint, text: &mut *const c_char) -> c_uint {
     *text = match code {
         NO_DEVICE => c"no CUDA-capable device is detected".as_ptr(),

@@ -125,14 +125,16 @@ fn write_text(text: &str, to: *mut c_char, length: c_uint) -> Answer {
 #[unsafe(no_mangle)]
 extern "C" fn nvmlSystemGetDriverVersion(to: *mut c_char, length: c_uint) -> nvmlReturn_t {
     answer("nvmlSystemGetDriverVersion", |scenario| {
-        write_text(if scenario.has_faulty_lists { "535.54.03" } else { "580.95.05" }, to, length)
+        write_text(scenario.driver_version(), to, length)
     })
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn nvmlSystemGetCudaDriverVersion_v2(version: &mut c_int) -> nvmlReturn_t {
-    *version = 13_000;
-    answer("nvmlSystemGetCudaDriverVersion_v2", |_| Ok(()))
+    answer("nvmlSystemGetCudaDriverVersion_v2", |scenario| {
+        *version = scenario.cuda_version();
+        Ok(())
+    })
 }
 
 #[unsafe(no_mangle)]

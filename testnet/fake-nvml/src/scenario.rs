@@ -49,6 +49,12 @@ pub struct Scenario {
     pub cuda_needs_file: Option<String>,
     /// Whether the driver is 535.54.03, whose newest lists of processes have wrong entries.
     pub has_faulty_lists: bool,
+    /// The version of the driver, if it is not 580.95.05.
+    pub driver_version: Option<String>,
+    /// The major version of CUDA's library, if it is not that of the driver, as with `cuda-compat`.
+    pub cuda_version: Option<i32>,
+    /// NVML does not start while this file is locked, as without persistence mode.
+    pub start_lock: Option<String>,
 }
 
 /// A GPU, or a MIG slice of one.
@@ -156,6 +162,17 @@ impl Gpu {
 }
 
 impl Scenario {
+    pub(crate) fn driver_version(&self) -> &str {
+        let usual = if self.has_faulty_lists { "535.54.03" } else { "580.95.05" };
+        self.driver_version.as_deref().unwrap_or(usual)
+    }
+
+    /// As CUDA writes it, such as 13000.
+    pub(crate) fn cuda_version(&self) -> i32 {
+        let of_driver = if self.driver_version() < "580" { 12 } else { 13 };
+        self.cuda_version.unwrap_or(of_driver) * 1000
+    }
+
     /// A machine with these GPUs.
     pub fn new(gpus: impl Into<Vec<Gpu>>) -> Self {
         Self { gpus: gpus.into(), ..Self::default() }

@@ -24,6 +24,9 @@ fn client_file() -> Option<PathBuf> {
 #[unsafe(no_mangle)]
 extern "C" fn nvmlInit_v2() -> nvmlReturn_t {
     answer("nvmlInit_v2", |scenario| {
+        if let Some(file) = &scenario.start_lock {
+            fs::File::open(file).and_then(|file| file.lock_shared()).map_err(|_| code::UNKNOWN)?;
+        }
         let failed = (0..).zip(&scenario.gpus).filter(|(_, gpu)| gpu.fails_to_open);
         let failed = failed.map(|(index, _)| index).collect();
         *FAILED.lock().unwrap_or_else(PoisonError::into_inner) = failed;

@@ -26,13 +26,23 @@ pub(crate) struct Torch {
     version: &'static str,
     models: &'static [&'static str],
     runs_on_arm: bool,
+    needs_cuda_13: bool,
+}
+
+const fn with_cuda_12(version: &'static str, models: &'static [&'static str]) -> Torch {
+    Torch { version, models, runs_on_arm: false, needs_cuda_13: false }
 }
 
 const BUILDS: [Torch; 4] = [
-    Torch { version: "2.6.0", models: &[V100, A100, H100], runs_on_arm: false },
-    Torch { version: "2.9.1", models: &[V100, A100, H100, RTX_5090], runs_on_arm: false },
-    Torch { version: "2.11.0", models: &[A100, H100, RTX_5090, SPARK], runs_on_arm: true },
-    Torch { version: "2.9.1+rocm6.4", models: &[RADEON], runs_on_arm: false },
+    with_cuda_12("2.6.0", &[V100, A100, H100]),
+    with_cuda_12("2.9.1", &[V100, A100, H100, RTX_5090]),
+    Torch {
+        version: "2.11.0",
+        models: &[A100, H100, RTX_5090, SPARK],
+        runs_on_arm: true,
+        needs_cuda_13: true,
+    },
+    Torch { version: "2.9.1+rocm6.4", models: &[RADEON], runs_on_arm: false, needs_cuda_13: false },
 ];
 
 /// What a node has to install for a job.
@@ -94,11 +104,13 @@ pub(crate) enum Misfit {
 pub(crate) struct Hardware {
     pub(crate) architecture: Architecture,
     pub(crate) defect: Option<Defect>,
+    /// Whether its driver supports only CUDA 12.
+    pub(crate) has_old_driver: bool,
 }
 
 impl Default for Hardware {
     fn default() -> Self {
-        Self { architecture: Architecture::X86_64, defect: None }
+        Self { architecture: Architecture::X86_64, defect: None, has_old_driver: false }
     }
 }
 
@@ -123,13 +135,18 @@ impl Hardware {
             }
         }
 
-        let defect = match rng.random_range(0..7) {
+        let flaw = rng.random_range(0..7);
+        let defect = match flaw {
             0 => Some(Defect::CannotInstall),
             1 => Some(Defect::FailsCommands),
             _ => None,
         };
         let architecture = if is_arm { Architecture::Aarch64 } else { Architecture::X86_64 };
-        Self { architecture, defect }
+        Self { architecture, defect, has_old_driver: matches!(flaw, 2 | 3) }
+    }
+
+    pub(crate) fn cuda_max(self) -> u8 {
+        if self.has_old_driver { 12 } else { 13 }
     }
 
     /// Why software cannot work on this machine with these of its GPUs.
@@ -140,7 +157,8 @@ impl Hardware {
 
         if let Some(torch) = software.torch {
             let has_build = torch.runs_on_arm || self.architecture == Architecture::X86_64;
-            if gpus.iter().any(|gpu| !has_build || !torch.models.contains(&gpu.model.as_str())) {
+            let starts = has_build && !(torch.needs_cuda_13 && self.has_old_driver);
+            if gpus.iter().any(|gpu| !starts || !torch.models.contains(&gpu.model.as_str())) {
                 return Some(Misfit::Gpu);
             }
         }

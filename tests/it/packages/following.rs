@@ -14,7 +14,7 @@ const INSTALLED: &str = "import importlib.metadata as m; \
 
 impl Lab {
     /// Runs a shell script as the user would, with the index `a` in the place of PyPI.
-    async fn locally(&self, folder: &Path, script: &str) {
+    pub(super) async fn locally(&self, folder: &Path, script: &str) {
         let mut shell = node_program("sh");
         shell.args(["-ec", &script.replace("URL", &self.url)]).current_dir(folder);
         shell.env("UV_DEFAULT_INDEX", format!("{}/a", self.url)).env("UV_NO_CACHE", "1");
@@ -56,6 +56,66 @@ async fn a_job_has_the_users_versions_and_after_a_yes_also_the_unlisted_packages
     assert_eq!(lab.installed(&root, &["--no-auto"]).await.0, "tiny==2.0 upper==1.0");
     let typed = ["--auto", "--deps", "requirements.txt"];
     assert_eq!(lab.installed(&root, &typed).await.0, "tiny==2.0 upper==1.0");
+    lab.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn python_ignores_the_comment_of_a_script_that_runs_in_the_users_environment() {
+    let Some(lab) = Lab::new(&[]).await else { return };
+    let script = "# /// script\n# dependencies = ['tiny']\n# ///\nimport tiny; print(tiny.version)";
+    let root = lab.project("project", &[("scripts/sft.py", script)]);
+    let version = async |command: &[&str]| {
+        let (code, printed, told) = lab.run(&root, &[command, &["scripts/sft.py"]].concat()).await;
+        assert_eq!(code, 0, "{told}");
+        printed
+    };
+
+    assert_eq!(version(&["python"]).await, "2.0\n");
+    lab.locally(&root, "uv venv; uv pip install extra").await;
+    assert_eq!(version(&["python"]).await, "2.0\n");
+    lab.locally(&root, "uv pip install tiny==1.5").await;
+    assert_eq!(version(&["python"]).await, "1.5\n");
+    assert_eq!(version(&["uv", "run"]).await, "2.0\n");
+    lab.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_script_can_activate_an_environment_with_any_name() {
+    let Some(lab) = Lab::new(&[]).await else { return };
+    let script = "set -e; . myenv/bin/activate; python -c 'import tiny; print(tiny.version)'";
+    let files =
+        [("requirements.txt", "tiny"), ("run.sh", script), ("far.sh", "\n. ../far/bin/activate")];
+    let root = lab.project("project", &files);
+    lab.locally(&root, "uv venv ../far; uv venv myenv; uv pip install -p myenv tiny==1.5").await;
+
+    let (_, printed, told) = lab.run(&root, &["bash", "run.sh"]).await;
+    assert_eq!(printed, "1.5\n", "{told}");
+    let (_, _, told) = lab.run(&root, &["bash", "far.sh"]).await;
+    assert!(
+        told.contains("far.sh line 2 activates an environment outside of the project"),
+        "{told}"
+    );
+    lab.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_wheel_at_a_url_is_installed_again_after_it_was_rebuilt() {
+    let Some(lab) = Lab::new(&[]).await else { return };
+    let rebuild = "import sys, zipfile
+with zipfile.ZipFile('index/b/tiny/tiny-1.2-py3-none-any.whl', 'a') as wheel:
+    wheel.writestr(f'build_{sys.argv[1]}.py', '')";
+    let url = "URL/b/tiny/tiny-1.2-py3-none-any.whl";
+    let mut builds = 0..;
+    for (number, list) in [url, &format!("tiny @ {url}")].into_iter().enumerate() {
+        let root = lab.project(&format!("project-{number}"), &[("requirements.txt", list)]);
+        for build in builds.by_ref().take(2) {
+            let mut python = node_program("python3");
+            python.args(["-c", rebuild, &build.to_string()]).current_dir(lab.mesh.root());
+            assert!(python.status().unwrap().success());
+            lab.python(&root, &format!("import build_{build}")).await;
+        }
+    }
     lab.mesh.stop().await.unwrap();
 }
 

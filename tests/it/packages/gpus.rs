@@ -86,6 +86,26 @@ async fn a_job_leaves_a_node_whose_gpu_its_resolved_torch_cannot_use() {
 }
 
 #[deadline::test]
+async fn an_old_torch_of_conda_or_of_another_index_prefers_the_gpu_that_it_can_use() {
+    let Some(lab) = lab(&[MACHINES[1], ("ampere", "sim:1xA100-80G")]).await else { return };
+    let index = "--extra-index-url https://download.pytorch.org/whl/cu126\ntorch==2.7.1";
+    for (name, list) in [
+        ("requirements.txt", index),
+        ("environment.yml", "dependencies:\n  - pytorch=2.3.1\n  - pytorch-cuda=12.1"),
+    ] {
+        let root = lab.project(&name.replace('.', "-"), &[(name, list)]);
+        // The build is only a guess, so the other node remains possible.
+        for (options, expected) in [(&[][..], "ampere"), (&["--node", "blackwell"], "blackwell")] {
+            let line = [&["-G1", "--explain"], options, &["python"]].concat();
+            let (_, printed, told) = run(&lab.mesh.nodes[0], &root, &line).await;
+            let chosen = printed.lines().find(|line| line.contains(" yes "));
+            assert!(chosen.is_some_and(|line| line.starts_with(expected)), "{printed}{told}");
+        }
+    }
+    lab.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 #[ignore = "slow"]
 async fn a_missing_wheel_is_looked_for_on_each_kind_of_processor() {
     let Some(lab) = lab(&MACHINES[..3]).await else { return };

@@ -116,3 +116,37 @@ with tarfile.open("gpu/kernels/kernels-1.0.tar.gz", "w:gz") as archive:
         entry = tarfile.TarInfo(f"kernels-1.0/{inside}")
         entry.size = len(text)
         archive.addfile(entry, io.BytesIO(text.encode()))
+
+
+# The indexes `pypi`, `cu126` and `cpu` have builds of torch with the requirements of the real ones.
+# As there, torch does not start without the runtime of its CUDA, which is an extra of the toolkit.
+def build(index, name, version, needs=(), files=None):
+    stem = f"{name.replace('-', '_')}-{version}"
+    metadata = f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\nProvides-Extra: cudart\n"
+    metadata += "".join(f"Requires-Dist: {need}\n" for need in needs)
+    about = {"METADATA": metadata, "WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n"}
+    about["RECORD"] = "".join(f"{path},,\n" for path in files or {})
+    os.makedirs(f"{index}/{name}", exist_ok=True)
+    with zipfile.ZipFile(f"{index}/{name}/{stem}-py3-none-any.whl", "w") as file:
+        for path, text in about.items():
+            file.writestr(f"{stem}.dist-info/{path}", text)
+        for path, text in (files or {}).items():
+            file.writestr(path, text)
+
+
+for toolkit, runtime in [("12.6.3", "nvidia-cuda-runtime-cu12"), ("13.0.2", "nvidia-cuda-runtime")]:
+    build("pypi", "cuda-toolkit", toolkit, [f"{runtime}=={toolkit}; extra == 'cudart'"])
+    build("pypi", runtime, toolkit, files={f"cudart{toolkit[:2]}.py": ""})
+for index, version, toolkit in [
+    ("pypi", "2.10.0", "12.6.3"),
+    ("pypi", "2.12.1", "13.0.2"),
+    ("pypi", "2.16.0", "13.0.2"),
+    ("cu126", "2.12.1+cu126", "12.6.3"),
+    ("cpu", "2.16.0+cpu", None),
+]:
+    start = f"import cudart{toolkit[:2]}\n" if toolkit else ""
+    files = {
+        "torch/__init__.py": f"{start}__version__ = {version!r}\n",
+        "torch/version.py": f"cuda = {toolkit and toolkit[:4]!r}\nhip = None\n",
+    }
+    build(index, "torch", version, [f"cuda-toolkit[cudart]=={toolkit}"] if toolkit else [], files)

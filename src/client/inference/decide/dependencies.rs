@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::client::inference::facts::{Environment, ListKind, Listed, Origin, Package};
 use crate::client::inference::requirement::Requirement;
+use crate::model::torch::is_part_of_build;
 
 impl Listed {
     /// Whether the list installs a package from a path or from a URL.
@@ -58,7 +59,7 @@ impl Environment {
                 || self.packages.values().any(is_own))
     }
 
-    pub(super) fn has_all(&self, requirements: &[Requirement]) -> bool {
+    pub(in crate::client::inference) fn has_all(&self, requirements: &[Requirement]) -> bool {
         let mut applying =
             requirements.iter().filter(|requirement| requirement.applies(&self.python, &[]));
         applying.all(|requirement| self.packages.contains_key(&requirement.name))
@@ -82,6 +83,17 @@ impl Environment {
         seen.into_keys().collect()
     }
 
+    /// Whether a package is a library that an earlier build of torch has left behind, such as
+    /// `nvidia-cudnn-cu13` beside `nvidia-cudnn-cu12`. Its files would replace the right ones.
+    pub(super) fn is_left_by_other_torch(&self, name: &str) -> bool {
+        let mut requirements = self.packages.values().flat_map(|package| &package.requires);
+        if !is_part_of_build(name) || requirements.any(|requirement| requirement.name == name) {
+            return false;
+        }
+        let of_torch = self.needed_by(&[Requirement::named("torch")]);
+        of_torch.into_iter().any(|library| without_cuda(library) == without_cuda(name))
+    }
+
     /// Some of these packages, which together need all the others.
     pub(super) fn roots<'a>(&'a self, names: &BTreeSet<&'a str>) -> BTreeSet<&'a str> {
         let requires = names.iter().filter_map(|name| self.packages.get(*name));
@@ -98,6 +110,12 @@ impl Environment {
             roots.insert(name);
         }
     }
+}
+
+/// The name of a library without an ending such as `-cu12`.
+fn without_cuda(name: &str) -> &str {
+    let stem = name.trim_end_matches(|last: char| last.is_ascii_digit());
+    stem.strip_suffix("-cu").unwrap_or(name)
 }
 
 /// The host and the path of a URL, without its protocol and its commit.

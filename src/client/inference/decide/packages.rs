@@ -3,7 +3,7 @@
 //! A frozen list does not travel between platforms. So only the packages that no other package
 //! needs are required, and the versions of the others are constraints for the node's installer.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Case;
 use super::files::package_data;
@@ -16,6 +16,7 @@ use crate::client::inference::requirement::Requirement;
 use crate::client::project::outside::place_for;
 use crate::fs::kinds::is_among;
 use crate::model::data::DATA_MAX;
+use crate::model::torch::split_build;
 use crate::model::user_environment::{
     CONDA_LIST, DirectPackage, PIP_LIST, PackageSource, UserEnvironment, normalized_name,
 };
@@ -31,6 +32,11 @@ const OF_CONDA: &str = "cpuonly pip python setuptools wheel";
 
 pub(super) fn decide(case: Case<'_>, decision: &mut Decision) {
     let Some(environment) = &case.facts.environment else { return };
+    // A node before 0.4 installs nothing of an environment.
+    if let (Some(script), Some(_)) = (&case.facts.script, &case.facts.old_node) {
+        decision.list = Some(script.file.clone());
+        return;
+    }
     let listed = &case.facts.listed;
     let (mut wanted, uses_conda) = choose(case, environment, decision);
     if case.allows_packages() && environment.could_replace(listed) {
@@ -77,6 +83,7 @@ fn choose(
         choice.covered.clear();
     }
     choice.add_versions();
+    choice.add_builds();
     choice.add_unlisted(uses_conda);
     (choice.wanted, uses_conda)
 }
@@ -267,6 +274,36 @@ impl<'a> Choice<'a> {
         }
     }
 
+    /// Adds the user's build of torch if it is for GPUs, and the list leaves the build open.
+    fn add_builds(&mut self) {
+        let listed = &self.case.facts.listed;
+        let is_open = |name: &str, version: &str| {
+            let mut lines = listed.requirements.iter().filter(|line| line.name == name);
+            self.wanted.versions.contains_key(name)
+                || lines.any(|line| line.pinned() == Some(public_version(version)))
+        };
+        let Some(torch) = self.environment.packages.get("torch") else { return };
+        let (_, Some(build)) = split_build(&torch.version) else { return };
+        let is_for_gpus = build.starts_with("cu") || build.starts_with("rocm");
+        let is_of_index = torch.origin == Origin::Index && listed.kind != ListKind::Lock;
+        if !is_for_gpus || !is_of_index || !is_open("torch", &torch.version) {
+            return;
+        }
+
+        let mut builds = BTreeMap::new();
+        for (name, Package { version, origin, .. }) in &self.environment.packages {
+            let has_build = *origin == Origin::Index && split_build(version).1 == Some(build);
+            if has_build && is_open(name, version) {
+                builds.insert(name.clone(), version.clone());
+            }
+        }
+        self.wanted.builds = builds;
+
+        let why =
+            format!("as in {}; from PyPI where this build does not fit", self.environment.name);
+        self.decision.note(Reason::new(Action::Install, format!("torch {}", torch.version), why));
+    }
+
     fn add_unlisted(&mut self, uses_conda: bool) {
         let environment = self.environment;
         let requested = environment.conda.iter().flat_map(|conda| &conda.requested);
@@ -293,8 +330,14 @@ impl<'a> Choice<'a> {
         if of_index.remove(SETUPTOOLS) && self.case.facts.listed.kind != ListKind::Lock {
             self.wanted.unlisted.insert(SETUPTOOLS.into());
         }
-        for name in environment.roots(&of_index) {
-            if self.offer(name, &self.unlisted_reason()) {
+        // The project itself names the packages of a script's comment, so they need no consent.
+        let script = self.case.facts.script.as_ref();
+        let is_of_script = |name: &str| script.is_some_and(|script| script.packages.contains(name));
+        let of_script = of_index.iter().copied().filter(|name| is_of_script(name));
+        for name in environment.roots(&of_index).into_iter().chain(of_script) {
+            if !environment.is_left_by_other_torch(name)
+                && (is_of_script(name) || self.offer(name, &self.unlisted_reason()))
+            {
                 self.wanted.unlisted.insert(name.to_owned());
             }
         }
@@ -314,7 +357,8 @@ impl<'a> Choice<'a> {
             }
         }
         let named = &self.case.consent.named_packages;
-        self.wanted.buildable = self.wanted.unlisted.intersection(named).cloned().collect();
+        let may_be_built = |name: &&String| named.contains(*name) || is_of_script(name);
+        self.wanted.buildable = self.wanted.unlisted.iter().filter(may_be_built).cloned().collect();
     }
 
     /// Adds a package that comes from no index, unless the list says where it comes from.
@@ -375,7 +419,7 @@ impl<'a> Choice<'a> {
 
 /// A version without a suffix such as `+cpu`, so that the node takes the build for its GPUs.
 fn public_version(version: &str) -> &str {
-    version.split('+').next().unwrap_or(version)
+    split_build(version).0
 }
 
 fn name_on_pypi(of_conda: &str) -> String {

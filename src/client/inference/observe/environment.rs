@@ -4,9 +4,11 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use super::code::{Code, Language, words};
 use super::{conda, metadata};
 use crate::client::inference::facts::{Environment, Origin};
 use crate::client::project::{Project, Scan, shared_folders};
+use crate::fs::lexical::normalized;
 use crate::runtime::site_packages;
 
 /// The usual names of an environment in a project.
@@ -15,10 +17,12 @@ const NAMES: [&str; 3] = [".venv", "venv", "env"];
 /// What marks the environments of tools such as gpuvine itself, and the `base` of conda.
 const NOT_OF_PROJECT: [&str; 3] = ["uv-receipt.toml", "pipx_metadata.json", "condabin"];
 
-/// The folder of the environment. `list` is the project's list of packages.
+/// The folder of the environment. `code` is that of the command, and `list` is the project's list
+/// of packages.
 pub(in crate::client::inference) fn find(
     project: &Project,
     command: &[OsString],
+    code: &[Code],
     list: Option<&Path>,
 ) -> Option<PathBuf> {
     // A program with a whole path is one of the node, and has packages of its own.
@@ -27,20 +31,77 @@ pub(in crate::client::inference) fn find(
         return None;
     }
 
+    let own = with_usual_name(project);
+    // `uv run` ignores the active environment.
+    let is_for_uv = list.is_some_and(|list| list.ends_with("uv.lock"));
+    let found = if is_for_uv { own.or_else(active) } else { active().or(own) };
+    used_in_project(project, code).or(found)
+}
+
+/// The virtual environment that scripts may activate or call, from the top of the project. The node
+/// shows the job's environment there.
+pub(super) fn place_in_project(project: &Project, code: &[Code], scan: &Scan) -> Option<PathBuf> {
+    let candidates = [used_in_project(project, code), with_usual_name(project), active()];
+    candidates.into_iter().flatten().find_map(|prefix| {
+        let place = prefix.strip_prefix(&project.root).ok()?;
+        let is_left_out = !scan.has(place.as_os_str().as_bytes());
+        (is_left_out && prefix.join("pyvenv.cfg").exists()).then(|| place.to_owned())
+    })
+}
+
+/// The lines of scripts that activate a virtual environment outside of the project.
+pub(super) fn activated_outside(project: &Project, code: &[Code]) -> Vec<String> {
+    let is_outside = |(_, word, prefix): &(String, &str, PathBuf)| {
+        word.ends_with("/activate") && !prefix.starts_with(&project.root)
+    };
+    used_by_scripts(project, code).filter(is_outside).map(|(place, ..)| place).collect()
+}
+
+fn used_in_project(project: &Project, code: &[Code]) -> Option<PathBuf> {
+    let mut prefixes = used_by_scripts(project, code).map(|(.., prefix)| prefix);
+    prefixes.find(|prefix| prefix.starts_with(&project.root))
+}
+
+/// The virtual environments whose programs scripts name, as in `myenv/bin/activate`. Each comes
+/// after the place and the word that name it.
+fn used_by_scripts<'a>(
+    project: &'a Project,
+    code: &'a [Code],
+) -> impl Iterator<Item = (String, &'a str, PathBuf)> {
+    let scripts = code.iter().filter(|code| code.language == Language::Shell);
+    let lines = scripts.flat_map(|script| script.lines().map(move |line| (script, line)));
+    lines.filter_map(|(script, (number, line))| {
+        let word = words(line).find(|word| word.contains("/bin/") && !word.starts_with("/bin/"))?;
+        let prefix = prefix_at(word.rsplit_once("/bin/")?.0, project)?;
+        Some((script.place(number), word, prefix))
+    })
+}
+
+/// The virtual environment at a path that a script has, if there is one.
+fn prefix_at(path: &str, project: &Project) -> Option<PathBuf> {
+    let start = project.root.join(&project.folder);
+    let candidates = match path.split_once('/') {
+        Some(("~" | "$HOME", rest)) => vec![std::env::home_dir()?.join(rest)],
+        // The path begins with a variable or a command, which usually means the project.
+        Some((first, rest)) if first.is_empty() || first.starts_with('$') => {
+            vec![PathBuf::from(path), start.join(rest), project.root.join(rest)]
+        }
+        _ => vec![start.join(path), project.root.join(path)],
+    };
+    let mut prefixes = candidates.iter().map(|prefix| normalized(prefix));
+    prefixes.find(|prefix| prefix.join("pyvenv.cfg").exists() && is_one(prefix))
+}
+
+fn with_usual_name(project: &Project) -> Option<PathBuf> {
     let folders = project.folder.ancestors().map(|folder| project.root.join(folder));
-    let own = folders
-        .flat_map(|folder| NAMES.map(|name| folder.join(name)))
-        .find(|prefix| is_one(prefix));
+    folders.flat_map(|folder| NAMES.map(|name| folder.join(name))).find(|prefix| is_one(prefix))
+}
+
+fn active() -> Option<PathBuf> {
     let is_base = std::env::var_os("CONDA_DEFAULT_ENV").is_some_and(|name| name == "base");
     let of_conda = if is_base { None } else { std::env::var_os("CONDA_PREFIX") };
-    let active = std::env::var_os("VIRTUAL_ENV")
-        .into_iter()
-        .chain(of_conda)
-        .map(PathBuf::from)
-        .find(|prefix| is_one(prefix));
-
-    // `uv run` ignores the active environment.
-    if list.is_some_and(|list| list.ends_with("uv.lock")) { own.or(active) } else { active.or(own) }
+    let prefixes = std::env::var_os("VIRTUAL_ENV").into_iter().chain(of_conda);
+    prefixes.map(PathBuf::from).find(|prefix| is_one(prefix))
 }
 
 fn is_one(prefix: &Path) -> bool {

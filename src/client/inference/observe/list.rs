@@ -127,7 +127,7 @@ impl Listed {
     }
 }
 
-fn requirements(array: Option<&Value>) -> Vec<Requirement> {
+pub(super) fn requirements(array: Option<&Value>) -> Vec<Requirement> {
     let items = array.and_then(Value::as_array).into_iter().flatten();
     items.filter_map(|item| Requirement::parse(item.as_str()?)).collect()
 }

@@ -7,7 +7,7 @@ use humantime::format_duration;
 use crate::model::platform::Architecture;
 use crate::model::report::{Gpu, Report};
 use crate::model::time::{Duration, WallTime};
-use crate::model::torch::{GpuKind, TorchBuild};
+use crate::model::torch::{Target, TorchBuild};
 use crate::model::user_rule::Booking;
 
 /// A decision of an admin or an owner, the state of a node, or something that a node lacks.
@@ -36,8 +36,8 @@ pub(crate) enum Obstacle<'a> {
     NoBuild(&'a Report, Architecture),
     Torch {
         report: &'a Report,
-        architecture: Architecture,
         gpu: &'a Gpu,
+        target: Target,
         build: TorchBuild,
     },
     /// The node is temporary, and the job must not run on such a node.
@@ -95,13 +95,16 @@ impl fmt::Display for Obstacle<'_> {
                 "{name} is {architecture}, and the job's image or one of its packages does not \
                  exist for that architecture"
             ),
-            Self::Torch { report, architecture, gpu, build } => {
-                let fix = build.fix(GpuKind::of(gpu), architecture);
-                write!(f, "{} has the GPU {}, which {build} cannot use", report.name, gpu.model)?;
-                if architecture != Architecture::X86_64 {
-                    write!(f, " on {architecture}")?;
+            Self::Torch { report: Report { name, .. }, gpu, target, build } => {
+                if let Some(cuda) = build.missing_cuda(target) {
+                    write!(f, "{name} has no driver for CUDA {cuda}, which {build} needs")?;
+                } else {
+                    write!(f, "{name} has the GPU {}, which {build} cannot use", gpu.model)?;
+                    if target.architecture != Architecture::X86_64 {
+                        write!(f, " on {}", target.architecture)?;
+                    }
                 }
-                write!(f, ": {fix}")
+                write!(f, ": {}", build.fix(target))
             }
             Self::Temporary(Report { name, .. }) => write!(
                 f,

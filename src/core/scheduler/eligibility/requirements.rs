@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use super::{JobTerms, Obstacle};
 use crate::core::scheduler::placement::matching;
+use crate::model::compat::features::Feature;
 use crate::model::id::{GpuUuid, NodeId};
 use crate::model::order::Order as _;
 use crate::model::platform::{Architecture, Requirements};
 use crate::model::report::{Gpu, Report};
-use crate::model::torch::GpuKind;
+use crate::model::torch::{GpuKind, Target};
 
 /// So many different reasons fit into the message of a job that no node fits.
 const REASONS_MAX: usize = 4;
@@ -80,20 +81,26 @@ impl JobTerms<'_> {
         report: &'a Report,
         gpu: &'a Gpu,
     ) -> Option<Obstacle<'a>> {
-        let build = self.requirements.torch?;
+        let mut build = self.requirements.torch?;
+        if !report.supports(Feature::TorchBuilds) {
+            build = build.without_preference();
+        }
         let platform = self.platforms.of(report.node);
-        let architecture = platform.map_or(Architecture::X86_64, |platform| platform.architecture);
-        let kind = GpuKind::of(gpu);
-        if build.can_use(kind, architecture) {
+        let target = Target {
+            gpu: GpuKind::of(gpu),
+            architecture: platform.map_or(Architecture::X86_64, |platform| platform.architecture),
+            cuda_max: platform.and_then(|platform| platform.cuda_max),
+        };
+        if build.fits(target) {
             return None;
         }
 
         // A node before 0.4 does not say whether its operator has chosen another build.
         let may_be_replaced = match platform {
             Some(platform) => platform.chooses_torch,
-            None => build.other_backend(kind, architecture).is_some(),
+            None => build.other_backend(target).is_some(),
         };
-        let obstacle = Obstacle::Torch { report, architecture, gpu, build };
+        let obstacle = Obstacle::Torch { report, gpu, target, build };
         (!may_be_replaced || !build.is_from_pypi()).then_some(obstacle)
     }
 

@@ -9,6 +9,7 @@ use serde::Deserialize;
 
 use super::Container;
 use crate::model::shell_command::ShellCommand;
+use crate::runtime::environment::gpus::OWN_DEVICES;
 use crate::runtime::os::programs::find_program;
 use crate::runtime::prepare::tell;
 
@@ -19,8 +20,8 @@ pub(super) type Variables = BTreeMap<OsString, OsString>;
 pub(super) const ACCOUNT_VARIABLES: [&str; 5] = ["PATH", "HOME", "USER", "LOGNAME", "SHELL"];
 
 /// Variables that choose GPUs. A container has only those of its task.
-pub(super) const GPU_VARIABLES: [&str; 3] =
-    ["CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER", "NVIDIA_VISIBLE_DEVICES"];
+pub(super) const GPU_VARIABLES: [&str; 4] =
+    ["CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER", "NVIDIA_VISIBLE_DEVICES", OWN_DEVICES];
 
 /// Variables for which a node only has a default. The value of an image comes first.
 pub(super) const DEFAULT_VARIABLES: [&str; 5] = [

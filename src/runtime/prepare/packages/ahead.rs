@@ -39,7 +39,9 @@ fn try_download(candidates: &OsStr, cache: &Path, list: &Path) -> Result<(), Pre
     // uv downloads nothing of a list that needs a build. Most of the bytes are those of torch.
     if is_editable || following::install(&installation).is_err() {
         let version = wanted.versions.get("torch");
-        if version.is_some() || requirements::line_for(list, "torch").is_some() {
+        let has_torch = version.is_some() || requirements::line_for(list, "torch").is_some();
+        // The job would not use the build of PyPI.
+        if has_torch && wanted.builds.is_empty() {
             let constraints = place.folder.join("torch.txt");
             fs::write(
                 &constraints,

@@ -67,6 +67,7 @@ impl BuildKind {
             facts.push(gpu.to_string());
             // An extension works only with the torch for which it was built.
             facts.extend(wanted.versions.get("torch").cloned());
+            facts.extend(wanted.builds.get("torch").cloned());
             facts.extend(requirements::line_for(list, "torch"));
             facts.extend(locked_torch(list));
             facts.extend(std::env::var(BACKEND_VARIABLE));

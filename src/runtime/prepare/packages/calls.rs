@@ -4,8 +4,9 @@ use std::path::Path;
 use std::process::Command;
 
 use super::{
-    Format, Installation, Installer, Variables, following, is_refresh, links, requirements,
+    Format, Installation, Installer, Variables, builds, following, is_refresh, links, requirements,
 };
+use crate::model::torch::BACKEND_VARIABLE;
 use crate::runtime::os::programs::find_program;
 use crate::runtime::prepare::python::{Python, site_packages};
 use crate::runtime::prepare::{PrepareError, output};
@@ -63,6 +64,7 @@ impl Installation<'_> {
         if std::env::var_os("PIP_CACHE_DIR").is_none() {
             command.env("PIP_CACHE_DIR", self.builds.pip_cache(self.cache));
         }
+        command.envs(self.torch_backend.as_ref().map(|backend| (BACKEND_VARIABLE, backend)));
         if self.only_downloads {
             command.env("PIP_ONLY_BINARY", ":all:");
         }
@@ -149,6 +151,18 @@ impl Installation<'_> {
             command.env("PYTHONPATH", site);
         }
         command
+    }
+
+    /// Whether the job's indexes have a version of a package for this node.
+    pub(super) fn has_version(&self, name: &str, version: &str) -> bool {
+        let mut probe = self.unconstrained().pip_install();
+        probe.args(builds::index_options(self));
+        if !self.only_downloads {
+            // uv refuses this option beside `--no-build`.
+            probe.args(self.wanted.wheel_only(name));
+        }
+        probe.args(["--dry-run", "--no-deps", &format!("{name}=={version}")]);
+        output(&mut probe).is_ok_and(|probed| probed.status.success())
     }
 }
 

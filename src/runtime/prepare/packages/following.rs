@@ -10,14 +10,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use super::{Format, Installation, builds, conda};
+use super::{Format, Installation, builds, conda, torch};
 use crate::fs::stamp::UNFINISHED;
 use crate::model::compat::variables::PROJECT_DIR;
+use crate::model::torch::{is_part_of_build, split_build};
 use crate::model::user_environment::{
     DirectPackage, ENVIRONMENT_FILE, PackageSource, UserEnvironment, empty_list, normalized_name,
     split_name,
 };
-use crate::runtime::prepare::{PrepareError, missing_for_build, output, tell};
+use crate::runtime::prepare::{PrepareError, missing_for_build, tell};
 
 /// Most tries of one step. Each gives up at least one version.
 const TRIES: usize = 40;
@@ -78,7 +79,7 @@ fn follow(installation: &Installation<'_>) -> Result<(), PrepareError> {
     let mut attempt = Attempt {
         installation: installation.clone(),
         versions: wanted.versions.clone(),
-        forced: BTreeSet::new(),
+        forced: BTreeMap::new(),
         follows_list: wanted.differs_from_list,
         released: BTreeSet::new(),
         provided: BTreeSet::new(),
@@ -88,6 +89,7 @@ fn follow(installation: &Installation<'_>) -> Result<(), PrepareError> {
     let is_open = !matches!(format, Format::UvLock | Format::Conda | Format::Pixi);
     let listed = attempt.create().and_then(|()| {
         if is_open {
+            attempt.choose_torch()?;
             attempt.install_direct()?;
         }
         attempt.until_installed(Installation::install_list)
@@ -101,7 +103,12 @@ fn follow(installation: &Installation<'_>) -> Result<(), PrepareError> {
         }
         Err(error) => return Err(error),
         Ok(()) if is_open => {}
-        Ok(()) => attempt.install_direct()?,
+        Ok(()) => {
+            if wanted.versions.contains_key("torch") {
+                attempt.choose_torch()?;
+            }
+            attempt.install_direct()?;
+        }
     }
     attempt.install_unlisted()?;
     attempt.tell_differences();
@@ -113,8 +120,9 @@ struct Attempt<'a> {
     installation: Installation<'a>,
     /// The versions that still count.
     versions: BTreeMap<String, String>,
-    /// The packages whose versions count although other packages ask for different ones.
-    forced: BTreeSet<String>,
+    /// The packages whose versions count although other packages ask for different ones. Each has
+    /// the extras that those ask for, such as `[http]`, because uv would drop them (uv#11247).
+    forced: BTreeMap<String, String>,
     /// Whether the list has asked for another version than the user's. No version is forced then.
     follows_list: bool,
     released: BTreeSet<String>,
@@ -140,6 +148,23 @@ impl<'a> Attempt<'a> {
         Ok(())
     }
 
+    /// Adds the build of torch to the versions, and the same build of packages such as torchvision.
+    fn choose_torch(&mut self) -> Result<(), PrepareError> {
+        if !torch::has_choice(&self.installation) {
+            return Ok(());
+        }
+        self.prepare_for_pip()?;
+        let Some(choice) = torch::choose(&self.installation) else { return Ok(()) };
+
+        let builds = &self.installation.wanted.builds;
+        if builds.get("torch") == Some(&choice.version) {
+            self.versions.extend(builds.clone());
+        }
+        self.versions.insert("torch".into(), choice.version);
+        self.installation.torch_backend = choice.backend;
+        Ok(())
+    }
+
     /// Repeats a step while its failure shows what to change.
     fn until_installed(
         &mut self,
@@ -162,15 +187,16 @@ impl<'a> Attempt<'a> {
     }
 
     fn write_versions(&mut self) -> std::io::Result<()> {
-        let write = |name: &str, is_meant: &dyn Fn(&String) -> bool| {
-            let versions = self.versions.iter().filter(|(name, _)| is_meant(name));
-            let lines: String =
-                versions.map(|(name, version)| format!("{name}=={version}\n")).collect();
+        let pins = self.versions.iter().map(|(name, version)| format!("{name}=={version}\n"));
+        let forced = self.forced.iter().filter_map(|(name, extras)| {
+            Some(format!("{name}{extras}=={}\n", self.versions.get(name)?))
+        });
+        let write = |name: &str, lines: String| {
             let file = self.installation.place.join(name);
             (!lines.is_empty()).then(|| fs::write(&file, lines).map(|()| file)).transpose()
         };
-        let constraints = write("user-versions.txt", &|_| true)?;
-        let overrides = write("user-overrides.txt", &|name| self.forced.contains(name))?;
+        let constraints = write("user-versions.txt", pins.collect())?;
+        let overrides = write("user-overrides.txt", forced.collect())?;
         self.installation.constraints = constraints;
         self.installation.overrides = overrides;
         Ok(())
@@ -190,18 +216,34 @@ impl<'a> Attempt<'a> {
     /// Forces or gives up the versions that a message of uv names. Returns whether there are any.
     fn change_versions(&mut self, message: &str) -> bool {
         let (pinned, conflicting) = mentioned(message, &self.versions);
+        let wanted = self.installation.wanted;
+        // Another build of torch needs other libraries, and does not start with the user's.
+        let is_library = |name: &String| is_part_of_build(name) && !wanted.unlisted.contains(name);
+        if pinned.iter().any(is_library) {
+            self.versions.retain(|name, _| !is_library(name));
+            return true;
+        }
+
         let unavailable: BTreeSet<_> =
             pinned.iter().filter(|name| !self.is_available(name)).cloned().collect();
-        let conflict = conflicting.iter().find(|name| !self.forced.contains(*name));
+        if self.drop_builds(&unavailable) {
+            return true;
+        }
+        let conflict = conflicting.iter().find(|name| !self.forced.contains_key(*name));
 
         let released = match conflict {
             _ if !unavailable.is_empty() => unavailable,
-            Some(name) if self.installation.wanted.restricted.contains(name) => {
+            Some(name) if wanted.restricted.contains(name) => {
                 self.follows_list = true;
                 BTreeSet::from([name.clone()])
             }
-            Some(name) if self.follows_list => BTreeSet::from([name.clone()]),
-            Some(name) => return self.forced.insert(name.clone()),
+            Some(name) if self.follows_list || is_part_of_build(name) => {
+                BTreeSet::from([name.clone()])
+            }
+            Some(name) => {
+                self.forced.insert(name.clone(), extras_of(name, message));
+                return true;
+            }
             None => pinned,
         };
         self.versions.retain(|name, _| !released.contains(name));
@@ -211,11 +253,19 @@ impl<'a> Attempt<'a> {
 
     /// Whether the user's version of a package exists for this node.
     fn is_available(&self, name: &str) -> bool {
-        let Some(version) = self.versions.get(name) else { return false };
-        let mut probe = self.installation.unconstrained().pip_install();
-        probe.args(["--dry-run", "--no-deps", &format!("{name}=={version}")]);
-        output(probe.args(self.installation.wanted.wheel_only(name)))
-            .is_ok_and(|probed| probed.status.success())
+        self.versions.get(name).is_some_and(|version| self.installation.has_version(name, version))
+    }
+
+    /// Keeps only the public versions of these packages. Returns whether any has named a build.
+    fn drop_builds(&mut self, names: &BTreeSet<String>) -> bool {
+        let mut has_changed = false;
+        for (_, version) in self.versions.iter_mut().filter(|(name, _)| names.contains(*name)) {
+            if let (public, Some(_)) = split_build(version) {
+                *version = public.to_owned();
+                has_changed = true;
+            }
+        }
+        has_changed
     }
 
     fn install_list_alone(&mut self, cause: &PrepareError) -> Result<(), PrepareError> {
@@ -262,7 +312,7 @@ impl<'a> Attempt<'a> {
                 let _building = installation.lock_builds()?;
                 let mut install = installation.pip_install();
                 install.arg("--no-deps").args(&arguments);
-                if !matches!(source, PackageSource::Url(_)) {
+                if !source.is_fixed() {
                     install.arg(format!("--reinstall-package={name}"));
                 }
                 installation.run(&mut install).map(drop)
@@ -330,7 +380,7 @@ impl<'a> Attempt<'a> {
                  node"
             ));
         }
-        let forced = with_versions(&mut self.forced.iter());
+        let forced = with_versions(&mut self.forced.keys());
         if !forced.is_empty() {
             tell(&format!(
                 "the job has {forced} like your environment, although a package asks for another \
@@ -346,7 +396,7 @@ impl UserEnvironment {
     }
 
     /// The option that keeps a stranger's package with the name of a private one from being built.
-    fn wheel_only(&self, name: &str) -> Option<String> {
+    pub(super) fn wheel_only(&self, name: &str) -> Option<String> {
         (self.is_unlisted(name) && !self.buildable.contains(name))
             .then(|| format!("--only-binary={name}"))
     }
@@ -385,7 +435,8 @@ fn mentioned(
         let specifier =
             rest.rsplit(']').next().unwrap_or(rest).trim_end_matches([',', '.', '`', ')']);
 
-        if specifier.strip_prefix("==") == Some(version) {
+        let exact = specifier.strip_prefix("==");
+        if exact.map(|exact| split_build(exact).0) == Some(split_build(version).0) {
             pinned.insert(name);
         } else if specifier.starts_with(['<', '>', '=', '!', '~']) {
             others.insert(name);
@@ -393,6 +444,15 @@ fn mentioned(
     }
     let conflicting = pinned.intersection(&others).cloned().collect();
     (pinned, conflicting)
+}
+
+/// The extras that a message names for a package, such as `[http]`. Empty if it names none.
+fn extras_of(package: &str, message: &str) -> String {
+    let message = without_markers(message);
+    let requirements = message.split_whitespace().map(split_name);
+    let mut of_package = requirements.filter(|(name, _)| normalized_name(name) == package);
+    let extras = of_package.find_map(|(_, rest)| Some(rest.strip_prefix('[')?.split_once(']')?.0));
+    extras.map(|extras| format!("[{extras}]")).unwrap_or_default()
 }
 
 /// uv writes the marker of a requirement in braces after its name.
@@ -422,5 +482,9 @@ mod tests {
         let (pinned, conflicting) = mentioned(message, &versions);
         assert_eq!(Vec::from_iter(pinned), ["requests", "urllib3"]);
         assert_eq!(Vec::from_iter(conflicting), ["urllib3"]);
+        assert_eq!(
+            [extras_of("requests", message), extras_of("urllib3", message)],
+            ["[socks]", ""]
+        );
     }
 }

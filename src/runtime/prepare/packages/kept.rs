@@ -107,8 +107,7 @@ impl Key {
         let hash = blake3::hash(&[self.name.as_bytes(), &cbor::encode(wanted)].concat());
         let instead = wanted.without_list.iter().flat_map(|instead| &instead.direct);
         let mut sources = wanted.direct.iter().chain(instead).map(|package| &package.source);
-        let is_complete =
-            self.is_complete && sources.all(|source| matches!(source, PackageSource::Url(_)));
+        let is_complete = self.is_complete && sources.all(PackageSource::is_fixed);
         Self { name: hash.to_hex()[..24].to_owned(), is_complete }
     }
 }

@@ -1,7 +1,7 @@
-//! Folders with wheels, as `--find-links` names them.
+//! Wheels that may change under the same version: in the folders of `--find-links`, or at a URL.
 //!
-//! uv takes such a folder for an index, in which a version never changes. It would install its
-//! cached copy of a wheel that was built again, unless it is told to reinstall that package.
+//! uv would keep its copy of a wheel that was built again, unless it is told to reinstall that
+//! package. For a URL, uv then asks the server whether the file has changed.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,6 +11,7 @@ use toml::Value;
 
 use super::{Format, items, read_toml, requirements, text};
 use crate::model::compat::variables::PROJECT_DIR;
+use crate::model::user_environment::split_name;
 
 /// Most packages that are installed again. Each is an argument of uv.
 const PACKAGES_MAX: usize = 1_000;
@@ -77,14 +78,42 @@ fn of_settings(settings: &Value, file: &Path) -> Vec<PathBuf> {
     places.filter_map(|place| local(place, file)).collect()
 }
 
-/// The names of the packages in the folders of a list.
+/// The names of the packages in the folders of a list, and at its URLs.
 pub(super) fn packages(list: &Path) -> BTreeSet<String> {
     let files = folders(list).into_iter().flat_map(fs::read_dir).flatten().flatten();
     let names = files.filter_map(|file| Some(package_of(file.file_name().to_str()?)?.to_owned()));
-    names.take(PACKAGES_MAX).collect()
+    names.chain(at_urls(list)).take(PACKAGES_MAX).collect()
 }
 
-/// The package of a wheel or of an archive with sources. uv refuses names that are not valid.
+/// The packages that a list takes from a URL without a hash. Lock files have hashes.
+fn at_urls(list: &Path) -> Vec<String> {
+    let read = |file: &Path| fs::read_to_string(file).unwrap_or_default();
+    let text = match Format::of(list) {
+        Format::Requirements => requirements::summary(list).0,
+        Format::Script => metadata(&read(list)).collect::<Vec<_>>().join("\n"),
+        Format::Pyproject | Format::Setup => read(list),
+        _ => return Vec::new(),
+    };
+    let requirements = text.split(['\n', '"', '\'']).map(str::trim);
+    requirements.filter_map(at_url).map(String::from).collect()
+}
+
+/// The package of a requirement such as `lab @ https://host/lab.zip`, or of a URL alone.
+fn at_url(requirement: &str) -> Option<&str> {
+    let (name, rest) = split_name(requirement);
+    let is_url = |text: &str| text.starts_with("http://") || text.starts_with("https://");
+    if requirement.contains("sha256") {
+        None
+    } else if is_url(requirement) {
+        package_of(requirement.split([' ', ';', '?', '#']).next()?.rsplit('/').next()?)
+    } else {
+        let (extras, url) = rest.split_once('@')?;
+        let has_only_name = extras.trim().is_empty() || extras.trim().starts_with('[');
+        (is_valid(name) && has_only_name && is_url(url.trim_start())).then_some(name)
+    }
+}
+
+/// The package of a wheel or of an archive with sources.
 fn package_of(file: &str) -> Option<&str> {
     let (name, _) = match file.strip_suffix(".whl") {
         Some(wheel) => wheel.split_once('-')?,
@@ -92,9 +121,13 @@ fn package_of(file: &str) -> Option<&str> {
             file.strip_suffix(".tar.gz").or_else(|| file.strip_suffix(".zip"))?.rsplit_once('-')?
         }
     };
+    is_valid(name).then_some(name)
+}
+
+/// uv refuses other names.
+fn is_valid(name: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_alphanumeric();
-    let is_valid = name.starts_with(is_plain)
+    name.starts_with(is_plain)
         && name.ends_with(is_plain)
-        && name.chars().all(|c| is_plain(c) || "-_.".contains(c));
-    is_valid.then_some(name)
+        && name.chars().all(|c| is_plain(c) || "-_.".contains(c))
 }

@@ -1,8 +1,9 @@
 """Runs when a Python process of a gpuvine job starts.
 
-Names the job's list of packages after a failed import, and provides pip if the
-environment has none. Every process pays for the imports at the top, so the others
-are in the functions that need them.
+Names the job's list of packages after a failed import, provides pip if the
+environment has none, and keeps a job with GPUs from the node's torch for CPUs. Every
+process pays for the imports at the top, so the others are in the functions that need
+them.
 """
 
 from __future__ import annotations
@@ -32,6 +33,37 @@ class LastFinder:
 
         found = PathFinder.find_spec(name, site.getsitepackages([sys.base_prefix]))
         return found or PathFinder.find_spec(name, [unpack_pip(self.cache)])
+
+
+class TorchGuard:
+    """Ends a job with GPUs that is about to import the node's torch for CPUs.
+
+    The node checks a torch that it installs itself before the command starts.
+    """
+
+    def find_spec(self, name: str, *_: object, **__: object) -> None:
+        if name == "torch" and inherits_torch_for_cpus():
+            sys.exit(
+                "gpuvine: the torch of this node's Python cannot use GPUs: add torch to a "
+                "requirements.txt, or to run on the CPU, add `-e UV_TORCH_BACKEND=cpu`"
+            )
+
+
+def inherits_torch_for_cpus() -> bool:
+    import re
+    from importlib.machinery import PathFinder
+
+    spec = PathFinder.find_spec("torch")
+    # Beside JAX, torch usually only loads the data.
+    if not spec or not spec.origin or PathFinder.find_spec("jax"):
+        return False
+    if spec.origin.startswith((sys.prefix, os.getcwd() + os.sep)):
+        return False
+    try:
+        with open(os.path.join(os.path.dirname(spec.origin), "version.py"), "rb") as file:
+            return not re.search(rb"^(cuda|hip)\b.*= ['\"]", file.read(), re.MULTILINE)
+    except OSError:
+        return False
 
 
 def unpack_pip(cache: str) -> str:
@@ -93,4 +125,6 @@ def explain(finder: LastFinder, advice: str) -> None:
 def start(advice: str, cache: str) -> None:
     finder = LastFinder(cache)
     sys.meta_path.append(finder)
+    if "GPUVINE_GPU_MAKER" in os.environ and os.environ.get("UV_TORCH_BACKEND") != "cpu":
+        sys.meta_path.insert(0, TorchGuard())
     atexit.register(explain, finder, advice)

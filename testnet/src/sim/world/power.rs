@@ -68,8 +68,12 @@ impl World {
         let stay = self.stay(machine);
         let here = &mut self.machines[machine];
         let local = here.clock.local(self.now);
-        let platform =
-            Platform { architecture: here.hardware.architecture, stay, ..Platform::default() };
+        let platform = Platform {
+            architecture: here.hardware.architecture,
+            cuda_max: Some(here.hardware.cuda_max()),
+            stay,
+            ..Platform::default()
+        };
         here.node = Some(Node::on_platform(config, Some(platform), local));
         here.hid_gpus_at = (here.life > 1).then_some(self.now);
         let instance = Instance((machine as u64) << 32 | u64::from(here.life));

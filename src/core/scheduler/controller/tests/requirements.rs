@@ -67,6 +67,27 @@ fn a_job_waits_for_the_model_that_fits_on_a_node_with_two() {
 }
 
 #[test]
+fn a_node_with_an_old_driver_gets_only_the_torch_that_it_can_install_for_that_driver() {
+    for (installed, software, fits) in [
+        ("2.12.1", "0.5.0", false),
+        ("2.12.1+cu126", "0.5.0", true),
+        ("2.12.1+cu126", "0.4.0", false),
+    ] {
+        let gpus = vec![Gpu { capability: 80, ..gpu("a", "A100", 80) }];
+        let mut scheduler =
+            TestScheduler::new(vec![Report { software: software.into(), ..report(1, gpus) }]);
+        let mut platforms = Platforms::default();
+        platforms.set(node(1), Some(Platform { cuda_max: Some(12), ..Platform::default() }));
+        scheduler.controller.set_platforms(&platforms);
+
+        let torch = TorchBuild::like_installed(installed, None);
+        let requirements = Requirements { torch, ..Requirements::default() };
+        let sent = scheduler.request(HOME, requiring(1, requirements));
+        assert_eq!(!grants(&sent).is_empty(), fits, "{installed} on {software}");
+    }
+}
+
+#[test]
 fn a_node_that_lacks_a_feature_is_passed_over() {
     let features = Features::only(Feature::EntryPoints);
     let requirements = Requirements { features, ..Requirements::default() };
