@@ -400,9 +400,22 @@ async fn ctrl_c_ends_a_script_whose_trainer_writes_into_a_pipe() {
     let piped = "python3 train.py INT | tee log; echo next";
     let root = project(&mesh, "project", &[("train.py", TRAINER), ("train.sh", piped)]);
     let trapped = format!("trap 'trap - INT; kill -INT $$' INT; {piped}");
-    for script in [piped, "bash train.sh; echo next", &trapped] {
+    let misleading = format!("# trap INT\ntrue bootstrap CHECKPOINT; {piped}");
+    for script in [piped, "bash train.sh; echo next", "sh train.sh", &trapped, &misleading] {
         stop_trainers(&mesh.nodes[0], &root, &["--", "bash", "-c", script], 1, true).await;
     }
+
+    let cleans_up = format!("trap 'echo clean' EXIT; {piped}");
+    let mut run = mesh.nodes[0].gpuvine(&["run", "-q", "-G0", "bash", "-c", &cleans_up]);
+    let mut run =
+        run.current_dir(&root).stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut said = BufReader::new(run.stdout.take().unwrap()).lines();
+    assert_eq!(said.next_line().await.unwrap().as_deref(), Some("ready"));
+    kill_process(Pid::from_raw(run.id().unwrap().cast_signed()).unwrap(), Signal::INT).unwrap();
+    for expected in [Some("saved after 1"), Some("clean"), None] {
+        assert_eq!(said.next_line().await.unwrap().as_deref(), expected);
+    }
+    run.wait().await.unwrap();
     mesh.stop().await.unwrap();
 }
 

@@ -61,6 +61,8 @@ pub(super) struct Stopping {
     /// Shells that are stopped until their commands have ended, and then get SIGTERM. When a shell
     /// below a launcher ends, Apptainer removes the container, and `torchrun` ends the workers.
     paused: HashSet<Pid>,
+    /// Whether Ctrl-C has paused a shell.
+    has_paused_bash: bool,
     /// Whether a shell gets that SIGTERM in the place of SIGINT.
     pub(super) replaces_interrupt: bool,
 }
@@ -95,6 +97,7 @@ impl Stopping {
             deferred: HashSet::new(),
             readers: HashSet::new(),
             paused: HashSet::new(),
+            has_paused_bash: false,
             replaces_interrupt: false,
         }
     }
@@ -143,7 +146,12 @@ impl Stopping {
         let is_saved = !tree.all().any(may_save);
         let orphans = tree.children(getpid()).filter(|pid| is_saved || self.heirs.contains(pid));
         let deferred = tree.all().filter(|pid| is_half_time && self.deferred.contains(pid));
-        orphans.chain(deferred).collect()
+        let mut due: Vec<Pid> = orphans.chain(deferred).collect();
+        if self.has_paused_bash {
+            // A shell may have started another command just before it was paused.
+            due.extend(self.paused.iter().flat_map(|shell| tree.children(*shell)));
+        }
+        due
     }
 
     /// Those of these processes, and of the commands that they wrap, that get a signal now. All of
@@ -226,23 +234,31 @@ impl Stopping {
         // All are chosen first: what a process handles changes when its shell gets a signal.
         let mut chosen: Vec<(Pid, Signal)> =
             due.iter().map(|pid| (*pid, signal_for(*pid))).collect();
-        if !self.readers.is_empty() {
-            chosen.retain(|(pid, chosen)| *chosen != Signal::INT || !self.pause_shell(*pid));
+        if interrupts && self.deferred.is_empty() {
+            chosen.retain(|(pid, chosen)| !self.pause_bash(*pid, *chosen));
         }
         for (pid, chosen) in chosen {
             signal(&[pid], chosen);
         }
     }
 
-    /// Pauses a process if it is a shell that would go on after SIGINT, and returns whether it is.
-    /// A spared reader exits with 0, and bash then concludes that its command has handled SIGINT.
-    fn pause_shell(&mut self, pid: Pid) -> bool {
-        if !is_shell(pid) || traps_interrupts(pid) || kill_process(pid, Signal::STOP).is_err() {
-            return false;
+    /// Pauses a bash after Ctrl-C if its signal would not have the same effect as in a terminal.
+    /// Returns whether the process is paused.
+    fn pause_bash(&mut self, pid: Pid, chosen: Signal) -> bool {
+        // A spared reader exits with 0, so bash concludes that its command has handled SIGINT.
+        let would_go_on = chosen == Signal::INT && !self.readers.is_empty();
+        // After SIGTERM, bash runs a `trap` for EXIT while its command still saves.
+        let would_clean_up = chosen == Signal::TERM && handles_term(pid);
+        let is_paused = (would_go_on || would_clean_up)
+            && program(pid) == "bash"
+            && !traps_interrupts(pid)
+            && kill_process(pid, Signal::STOP).is_ok();
+        if is_paused {
+            self.paused.insert(pid);
+            self.has_paused_bash = true;
+            self.replaces_interrupt |= would_go_on;
         }
-        self.paused.insert(pid);
-        self.replaces_interrupt = true;
-        true
+        is_paused
     }
 }
 
@@ -276,7 +292,6 @@ fn can_pass_on(shell: Pid, children: &[Pid]) -> bool {
 /// Whether the script of a shell has a `trap` for SIGINT. Only its text can tell, because bash
 /// handles that signal whenever it waits. Bash keeps its script open with the number 255.
 fn traps_interrupts(shell: Pid) -> bool {
-    let is_trap = |line: &str| line.contains("trap ") && line.contains("INT");
     ["cmdline", "fd/255"].into_iter().any(|name| {
         let file = PathBuf::from(format!("/proc/{shell}/{name}"));
         let mut text = Vec::new();
@@ -284,8 +299,28 @@ fn traps_interrupts(shell: Pid) -> bool {
         if file.is_file() {
             let _ = fs::File::open(file).map(|file| file.take(SCRIPT_MAX).read_to_end(&mut text));
         }
-        String::from_utf8_lossy(&text).lines().any(is_trap)
+        has_trap_of_interrupts(&String::from_utf8_lossy(&text))
     })
+}
+
+fn has_trap_of_interrupts(script: &str) -> bool {
+    let is_interrupt =
+        |word: &str| ["2", "INT", "SIGINT"].iter().any(|name| word.eq_ignore_ascii_case(name));
+    script.match_indices("trap ").any(|(at, name)| {
+        let before = script[..at].rsplit(['\n', '\0']).next().unwrap_or_default();
+        let is_command =
+            !before.trim_start().starts_with('#') && !before.ends_with(char::is_alphanumeric);
+        let signals = trapped_signals(&script[at + name.len()..]).unwrap_or_default();
+        is_command && signals.split_whitespace().any(is_interrupt)
+    })
+}
+
+/// The list of signals in a text that starts with the arguments of `trap`.
+fn trapped_signals(arguments: &str) -> Option<&str> {
+    let arguments = arguments.trim_start().trim_start_matches("-- ");
+    let end_of_action = arguments.chars().next().filter(|sign| "'\"".contains(*sign));
+    let (_, signals) = arguments.get(1..)?.split_once(end_of_action.unwrap_or(' '))?;
+    signals.split([';', '&', '|', '#', '\n', '\0']).next()
 }
 
 /// Python is such a program: it raises `KeyboardInterrupt`, and can then save its work.
@@ -361,4 +396,24 @@ fn writes_own_file(pid: Pid, parent: Pid) -> bool {
 fn pipe(pid: Pid, descriptor: u8) -> Option<PathBuf> {
     let file = fs::read_link(format!("/proc/{pid}/fd/{descriptor}")).ok()?;
     file.to_str()?.starts_with("pipe:").then_some(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_signals_of_a_trap_count() {
+        for (script, expected) in [
+            ("trap save INT", true),
+            ("bash\0-c\0trap 'a; b' term sigint; train\0", true),
+            ("set -e\ntrap -- \"\n  save\n\" 2 15\n", true),
+            ("trap 'echo INT' EXIT; train --gpus 2", false),
+            ("trap clean EXIT # not INT", false),
+            ("  # trap save INT", false),
+            ("bootstrap x INT", false),
+        ] {
+            assert_eq!(has_trap_of_interrupts(script), expected, "{script}");
+        }
+    }
 }
