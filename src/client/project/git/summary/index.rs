@@ -2,7 +2,8 @@
 //!
 //! An unchanged file has the time and the size that it will have in the job, so git reads it only
 //! after the job has written it. A file that is not sent looks as it is in `HEAD`, and is marked
-//! "assume unchanged".
+//! "assume unchanged". So is a file whose content git does not compare with `HEAD` on the user's
+//! machine, because the user has marked it, or because a filter such as Git LFS converts it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsStr;
@@ -104,7 +105,11 @@ impl Index {
             });
             contents.extend(committed.map(|version| (version.object, *path, false)));
         }
-        index.add_contents(git, &contents).await?;
+        let paths: Vec<u8> =
+            index.states.keys().flat_map(|path| [path, &b"\0"[..]].concat()).collect();
+        let ((), uncompared) =
+            tokio::try_join!(index.add_contents(git, &contents), uncompared(git, &paths))?;
+        index.states.retain(|path, _| !uncompared.contains(path));
         Ok(index)
     }
 
@@ -200,6 +205,25 @@ impl Index {
         }
         Ok(())
     }
+}
+
+/// The files that the user has marked, and those of these `paths` that have a filter.
+async fn uncompared(git: &Git<'_>, paths: &[u8]) -> Result<BTreeSet<Vec<u8>>, GitError> {
+    let (tagged, attributes) = tokio::try_join!(
+        git.ask(&["ls-files", "-v", "-z"], &[]),
+        git.ask(&["check-attr", "--stdin", "-z", "filter"], paths)
+    )?;
+
+    // `S` stands for "skip worktree", and a small letter for "assume unchanged".
+    let marked = tagged.split(|byte| *byte == 0).filter_map(|entry| match entry {
+        [b'S' | b'a'..=b'z', b' ', path @ ..] => Some(path),
+        _ => None,
+    });
+    // Each answer has a path, the attribute and its value.
+    let words: Vec<&[u8]> = attributes.split(|byte| *byte == 0).collect();
+    let answers = words.as_chunks::<3>().0.iter();
+    let filtered = answers.filter(|[.., value]| ![&b"unspecified"[..], b"unset"].contains(value));
+    Ok(marked.chain(filtered.map(|[path, ..]| *path)).map(Vec::from).collect())
 }
 
 /// Splits what `ls-tree` and `ls-files` print: three words, a tab and a path.

@@ -266,6 +266,20 @@ fn a_commit_in_a_job_has_the_files_that_the_job_has_changed() {
 }
 
 #[test]
+fn a_file_with_a_filter_or_with_a_mark_of_its_user_stays_unchanged_in_a_job() {
+    if lacks("git") {
+        return;
+    }
+    let place = Place::new(&format!(
+        "{FIRST}; echo 'w.pt filter=lfs' > .gitattributes; git config filter.lfs.clean cksum
+        echo weights > w.pt; touch -t 202001010000 w.pt; git add .; git commit -qm weights
+        git update-index --skip-worktree b; echo private > b"
+    ));
+    let job = place.job(&place.root(), &[""]);
+    assert_eq!(sh(&job, "touch w.pt b; git status --porcelain"), "");
+}
+
+#[test]
 fn a_summary_is_made_once_also_by_two_runs_and_again_if_it_is_damaged() {
     if lacks("git") {
         return;
