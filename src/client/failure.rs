@@ -62,7 +62,8 @@ impl Diagnosis {
             Some(gpu_memory::hint(job, &task, client).await)
         } else {
             let output: Vec<String> = lines.iter().map(Line::plain).collect();
-            differences::hint(job, &output.join("\n"))
+            let output = output.join("\n");
+            differences::hint(job, &output).or_else(|| differences::slurm_hint(job, &output))
         };
         let last_error_of = last_error.as_ref().and(part);
         let last_error = last_error.map(|error| error.to_string());

@@ -54,6 +54,8 @@ pub(crate) struct Job {
     pub(crate) script_name: Option<String>,
     /// The command as it was typed, if it was replaced.
     pub(crate) typed: Vec<OsString>,
+    /// The program as it was typed, if it is in a virtual environment of the project.
+    pub(crate) typed_program: Option<OsString>,
     /// Whether the command is a script for Slurm.
     pub(crate) is_for_slurm: bool,
     /// Whether the command starts the processes on all nodes itself, with `srun` or `mpirun`.

@@ -59,9 +59,9 @@ pub(crate) fn complete(
     of_project.give_way(&typed, progress, quiet);
     let usual = of_project.for_job(&typed, is_detached);
     assignments::take(&mut typed, &usual)?;
-    if project.is_some() && !brings_program(&typed, &usual) {
-        interpreter::leave_environment(&mut typed.command);
-    }
+    let has_own_environment = project.is_some() && !brings_program(&typed, &usual);
+    let typed_program =
+        if has_own_environment { interpreter::leave_environment(&mut typed.command) } else { None };
     let mut options = usual;
     options.merge(typed.clone());
     first_word::check(&options)?;
@@ -73,7 +73,7 @@ pub(crate) fn complete(
 
     let first = options.command.first().cloned().unwrap_or_default();
     let is_sent = only_here && project.as_ref().is_some_and(|it| it.has(Path::new(&first)));
-    let mut job = Job { starts_steps, ..Job::default() };
+    let mut job = Job { starts_steps, typed_program, ..Job::default() };
     let script = match first == STDIN {
         true => Script::piped(&mut typed.piped_script)?,
         false => Script::read(&first, only_here && !is_sent)?,

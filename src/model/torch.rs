@@ -326,8 +326,9 @@ pub(crate) fn split_build(version: &str) -> (&str, Option<&str>) {
 /// Whether the version of a package depends on the build of torch that needs it.
 #[cfg(feature = "daemon")]
 pub(crate) fn is_part_of_build(package: &str) -> bool {
-    ["cuda-", "nvidia-", "pytorch-triton", "triton"].iter().any(|start| package.starts_with(start))
-        && package != "nvidia-ml-py"
+    const STARTS: [&str; 6] =
+        ["cuda-", "nvidia-cu", "nvidia-nccl", "nvidia-nv", "pytorch-triton", "triton-"];
+    package == "triton" || STARTS.iter().any(|start| package.starts_with(start))
 }
 
 /// The newest major version of CUDA that a driver such as `550.144.03` supports.

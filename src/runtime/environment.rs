@@ -132,13 +132,13 @@ pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<V
     variables
 }
 
-/// The variables of Slurm that a user has removed by giving them an empty value. Some programs
-/// behave differently if one of them exists.
+/// The variables of Slurm that a task does not get: those that its options name, and those to which
+/// its user has given an empty value. Some programs behave differently if one of them exists.
 fn unset_by(user: &[Variable]) -> HashSet<ByteBuf> {
-    let is_unset = |(name, value): &&Variable| {
-        value.is_empty() && name.starts_with(b"SLURM_") && name != JOB_NAME.as_bytes()
-    };
-    user.iter().filter(is_unset).map(|(name, _)| name.clone()).collect()
+    let options = TaskOptions::read(user.iter().map(|(name, value)| (name, value)));
+    let empty = user.iter().filter(|(_, value)| value.is_empty()).map(|(name, _)| name.clone());
+    let names = options.unset_variables.into_iter().map(ByteBuf::from).chain(empty);
+    names.filter(|name| name.starts_with(b"SLURM_") && name != JOB_NAME.as_bytes()).collect()
 }
 
 /// The options that reach the process which installs a task's packages.

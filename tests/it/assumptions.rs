@@ -13,7 +13,7 @@ use crate::support::{Fifo, code, mesh, on_all_nodes, skipped, text};
 const START_UP: &str = "import os
 def mode():
     if 'SLURM_PROCID' in os.environ or 'SLURM_JOB_ID' in os.environ:
-        return 'slurm'
+        return 'slurm' if os.environ['SLURM_LOCALID'] else None
     return 'local'
 ";
 
@@ -45,7 +45,8 @@ async fn code_that_tests_for_slurm_finds_none_and_code_that_reads_a_variable_get
     let files = [
         ("util/__init__.py", ""),
         ("util/misc.py", START_UP),
-        ("main.py", "import util.misc as utils\nprint(utils.mode())"),
+        ("main.py", "from util import (\n    misc,\n)\nprint(misc.mode())"),
+        ("stage.sh", "python3 ma${1}.py"),
         ("reads.py", "import os\nprint(os.environ['SLURM_JOB_ID'].isdigit())"),
         ("both.sh", "echo ${SLURM_JOB_ID:+id}; python3 main.py"),
         ("job.sbatch", "#!/bin/sh\n#SBATCH --job-name=x\npython3 main.py"),
@@ -55,6 +56,7 @@ async fn code_that_tests_for_slurm_finds_none_and_code_that_reads_a_variable_get
     for (line, expected) in [
         (&["python3", "main.py"][..], "local"),
         (&[OF_NODE, "-m", "main"], "local"),
+        (&["sh", "stage.sh", "in"], "local"),
         (&["python3", "reads.py"], "True"),
         (&["sh", "-c", "echo ${SLURM_JOB_ID:+id} $SLURM_PROCID"], "id 0"),
         (&["job.sbatch"], "slurm"),

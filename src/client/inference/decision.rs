@@ -29,7 +29,7 @@ pub(in crate::client) struct Decision {
     /// The place of the user's virtual environment in the project.
     pub(in crate::client) venv: Option<PathBuf>,
     /// The variables of Slurm that the job does not get.
-    pub(in crate::client) unset_variables: Vec<&'static str>,
+    pub(in crate::client) unset_variables: Vec<String>,
     /// Whether the node has to adapt Python also outside of the environments that it creates.
     pub(in crate::client) adapts_python: bool,
     /// The lines of the job's code that may not work on a node, each as a message.

@@ -16,6 +16,9 @@ use crate::runtime::site_packages;
 const FILE_IS_MISSING: [&str; 6] =
     ["no such file", "filenotfounderror", "not exist", "not found", "not find", "n't find"];
 
+/// What start-up code prints if it expects the variables of `srun`.
+const EXPECTS_SRUN: [&str; 2] = ["KeyError: 'SLURM_N", "MASTER_ADDR expected"];
+
 /// `None` if the output of the job names nothing that this machine has.
 pub(crate) fn hint(job: &JobView, output: &str) -> Option<String> {
     if job.state != JobStatus::Failed || job.exit_code.is_none() || job.array.is_some() {
@@ -40,8 +43,22 @@ pub(crate) fn hint(job: &JobView, output: &str) -> Option<String> {
     )))
 }
 
+/// The hint for start-up code that has taken the job for one of `srun`. gpuvine does not find such
+/// code in an installed package.
+pub(crate) fn slurm_hint(job: &JobView, output: &str) -> Option<String> {
+    let is_of_slurm = Submission::read(&job.id)?.sbatch.is_some();
+    let has_sign = EXPECTS_SRUN.iter().any(|sign| output.contains(sign));
+    (has_sign && !is_of_slurm).then(|| {
+        let rerun = ShellCommand::new("gpuvine rerun").arg(&job.id);
+        format!(
+            "the program may have taken the job for one of Slurm; to hide Slurm's variables: {rerun} \
+             -e SLURM_PROCID= -e SLURM_JOB_ID="
+        )
+    })
+}
+
 fn missing_package(output: &str, project: &Project) -> Option<String> {
-    let prefix = environment::find(project, &["python".into()], &[], None)?;
+    let prefix = environment::find(project, &["python".into()], None, None)?;
     let site = site_packages(&prefix)?;
     let is_part = |letter: char| letter.is_alphanumeric() || letter == '_';
 

@@ -9,6 +9,7 @@ mod list;
 mod metadata;
 mod paths;
 mod script;
+mod slurm;
 mod torch;
 
 use std::ffi::OsString;
@@ -57,12 +58,14 @@ pub(in crate::client) fn observe(
     let earlier = named.earlier(options);
     let scan = list_project(&project.root, &named.places(), earlier.as_ref())?;
     let command = if job.typed.is_empty() { &options.command } else { &job.typed };
-    let code = code::find(command, project, &scan);
+    let code = code::find(&[command, job.typed_program.as_slice()].concat(), project, &scan);
+    let used = environment::used_in_project(project, &code, &scan);
 
     let follows_environment =
         depth != Depth::Project && options.image.is_none() && options.deps.is_none();
     let find_environment = |list: Option<&Path>| {
-        follows_environment.then(|| environment::find(project, &options.command, &code, list))?
+        follows_environment
+            .then(|| environment::find(project, &options.command, used.as_deref(), list))?
     };
     let (needs, script) = needs(options, project, &scan, find_environment(None))?;
     let list = if options.image.is_none() { needs.list } else { None };
@@ -76,7 +79,7 @@ pub(in crate::client) fn observe(
     if !job.is_for_slurm {
         assumptions.outside_environments = environment::activated_outside(project, &code);
     }
-    let venv = environment::place_in_project(project, &code, &scan);
+    let venv = environment::place_in_project(project, used.as_deref(), &scan);
     let mut facts = Facts { list, torch, script, venv, assumptions, ..Facts::default() };
     if depth == Depth::Project {
         return Ok(Observed { facts, scan: Some(scan) });

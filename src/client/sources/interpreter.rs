@@ -117,16 +117,17 @@ fn interpreter(script: &[u8]) -> Option<Vec<OsString>> {
     Some(words.map(|word| OsStr::from_bytes(word).to_owned()).collect())
 }
 
-/// Turns `.venv/bin/python` into `python`: the job has an environment of its own.
-pub(super) fn leave_environment(command: &mut [OsString]) {
-    let Some(first) = command.first_mut() else { return };
+/// Turns `.venv/bin/python` into `python`: the job has an environment of its own. Returns the path
+/// that it has replaced.
+pub(super) fn leave_environment(command: &mut [OsString]) -> Option<OsString> {
+    let first = command.first_mut()?;
     let path = Path::new(first);
     let is_in_one = path.ancestors().nth(2).is_some_and(|it| it.join("pyvenv.cfg").exists());
-    if let Some(name) =
-        path.file_name().filter(|_| is_in_one && path.is_relative() && !path.starts_with(".."))
-    {
-        *first = name.to_owned();
+    if !is_in_one || !path.is_relative() || path.starts_with("..") {
+        return None;
     }
+    let name = path.file_name()?.to_owned();
+    Some(std::mem::replace(first, name))
 }
 
 #[cfg(test)]

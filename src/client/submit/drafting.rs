@@ -63,6 +63,7 @@ impl Sender<'_> {
         task.names_leftovers = decision.names_leftovers && !self.quiet;
         apply(&mut decision, &mut job.options, &mut named, &mut task, listed_at)?;
         task.adapts_python = decision.adapts_python;
+        task.unset_variables = std::mem::take(&mut decision.unset_variables);
         job.details.requirements.torch = decision.torch.map(|torch| torch.build);
         decision.warnings.iter().for_each(|warning| self.progress.message(&printable(warning)));
         self.tell_lost_results(&job, named.project.is_some());
@@ -77,9 +78,6 @@ impl Sender<'_> {
         submit.add_options(&task);
         if is_interactive && !options.is_explained {
             submit.add_variable(JOB_NAME.as_bytes(), interactive::NAME);
-        }
-        for name in &decision.unset_variables {
-            submit.add_variable(name.as_bytes(), b"");
         }
 
         let has_guess = decision.torch.is_some_and(|torch| torch.is_guess);

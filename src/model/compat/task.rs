@@ -56,6 +56,9 @@ pub(crate) struct TaskOptions {
     /// them.
     #[serde(skip_serializing_if = "cbor::is_default")]
     pub(crate) names_leftovers: bool,
+    /// The variables of Slurm that the task does not get, because its code tests for them.
+    #[serde(skip_serializing_if = "cbor::is_default")]
+    pub(crate) unset_variables: Vec<String>,
     /// Whether every Python of the task gets `launch.py`, and not only that of its environment.
     #[serde(skip_serializing_if = "cbor::is_default")]
     pub(crate) adapts_python: bool,

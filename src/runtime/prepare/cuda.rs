@@ -37,6 +37,7 @@ pub(super) fn own_target() -> Option<Target> {
         return None;
     }
     let of_node: Option<u8> = std::env::var(CUDA_MAX).ok().and_then(|text| text.parse().ok());
+    let of_node = of_node.or_else(|| cuda_of_driver(&std::env::var(DRIVER).ok()?));
     let cuda_max = of_node.map(|of_node| of_node.max(cuda_of_own_library().unwrap_or(0)));
     Some(Target { gpu: own_gpu()?, architecture: architecture(), cuda_max })
 }

@@ -62,7 +62,8 @@ async fn a_job_has_the_users_versions_and_after_a_yes_also_the_unlisted_packages
 #[deadline::test]
 async fn python_ignores_the_comment_of_a_script_that_runs_in_the_users_environment() {
     let Some(lab) = Lab::new(&[]).await else { return };
-    let script = "# /// script\n# dependencies = ['tiny']\n# ///\nimport tiny; print(tiny.version)";
+    let script =
+        "# /// script\n# dependencies = ['upper']\n# ///\nimport tiny; print(tiny.version)";
     let root = lab.project("project", &[("scripts/sft.py", script)]);
     let version = async |command: &[&str]| {
         let (code, printed, told) = lab.run(&root, &[command, &["scripts/sft.py"]].concat()).await;
@@ -73,7 +74,7 @@ async fn python_ignores_the_comment_of_a_script_that_runs_in_the_users_environme
     assert_eq!(version(&["python"]).await, "2.0\n");
     lab.locally(&root, "uv venv; uv pip install extra").await;
     assert_eq!(version(&["python"]).await, "2.0\n");
-    lab.locally(&root, "uv pip install tiny==1.5").await;
+    lab.locally(&root, "uv pip install upper tiny==1.5").await;
     assert_eq!(version(&["python"]).await, "1.5\n");
     assert_eq!(version(&["uv", "run"]).await, "2.0\n");
     lab.mesh.stop().await.unwrap();
@@ -88,8 +89,12 @@ async fn a_script_can_activate_an_environment_with_any_name() {
     let root = lab.project("project", &files);
     lab.locally(&root, "uv venv ../far; uv venv myenv; uv pip install -p myenv tiny==1.5").await;
 
-    let (_, printed, told) = lab.run(&root, &["bash", "run.sh"]).await;
-    assert_eq!(printed, "1.5\n", "{told}");
+    let by_variable = format!("E=myenv; {}", script.replace("myenv", "$E"));
+    let directly = ["myenv/bin/python", "-c", "import tiny; print(tiny.version)"];
+    for line in [&["bash", "run.sh"][..], &["bash", "-c", &by_variable], &directly] {
+        let (_, printed, told) = lab.run(&root, line).await;
+        assert_eq!(printed, "1.5\n", "{line:?}: {told}");
+    }
     let (_, _, told) = lab.run(&root, &["bash", "far.sh"]).await;
     assert!(
         told.contains("far.sh line 2 activates an environment outside of the project"),

@@ -1,6 +1,6 @@
 //! Adapts a job to what its code assumes about the machine, or names the line that has to change.
 
-use crate::client::inference::decision::Decision;
+use crate::client::inference::decision::{Action, Decision, Reason};
 use crate::client::inference::facts::{Assumptions, DeviceChoice, SlurmTest};
 use crate::client::job::JobOptions;
 
@@ -8,16 +8,8 @@ use crate::client::job::JobOptions;
 const LINES_MAX: usize = 3;
 
 pub(super) fn decide(assumptions: &Assumptions, options: &JobOptions, decision: &mut Decision) {
-    for SlurmTest { variable, file, reader } in &assumptions.slurm_tests {
-        let is_typed = options.env.iter().any(|typed| *typed == *format!("{variable}="));
-        match reader {
-            _ if is_typed => {}
-            None => decision.unset_variables.push(variable),
-            Some(reader) => decision.warnings.push(format!(
-                "{file} takes {variable} for a sign of Slurm, but {reader} needs its value; if \
-                 the job fails, use GPUVINE_JOB_ID there, or add `-e {variable}=`"
-            )),
-        }
+    for test in &assumptions.slurm_tests {
+        decide_variable(test, options, decision);
     }
 
     decision.adapts_python = assumptions.chooses_devices;
@@ -41,5 +33,24 @@ pub(super) fn decide(assumptions: &Assumptions, options: &JobOptions, decision: 
             "{place} activates an environment outside of the project, which is not sent; unless \
              the node has it too, activate it here and remove that line"
         ));
+    }
+}
+
+fn decide_variable(test: &SlurmTest, options: &JobOptions, decision: &mut Decision) {
+    let SlurmTest { variable, file, reader } = test;
+    let mut typed = options.env.iter().filter_map(|typed| typed.to_str()?.split('=').next());
+    if typed.any(|name| name == *variable) {
+        return;
+    }
+
+    if let Some(reader) = reader {
+        decision.warnings.push(format!(
+            "{file} takes {variable} for a sign of Slurm, but {reader} needs its value; if the job \
+             fails, remove the variable with `-e {variable}=`"
+        ));
+    } else {
+        let why = format!("{file} takes it for a sign of Slurm; to keep it: -e {variable}=1");
+        decision.note(Reason::new(Action::LeaveOut, *variable, why));
+        decision.unset_variables.push((*variable).to_owned());
     }
 }

@@ -66,7 +66,10 @@ impl Environment {
     }
 
     /// The installed packages that these requirements need, directly or not.
-    pub(super) fn needed_by(&self, requirements: &[Requirement]) -> BTreeSet<&str> {
+    pub(in crate::client::inference) fn needed_by(
+        &self,
+        requirements: &[Requirement],
+    ) -> BTreeSet<&str> {
         let mut seen = BTreeMap::<&str, BTreeSet<&[String]>>::new();
         let mut open: Vec<_> = requirements
             .iter()

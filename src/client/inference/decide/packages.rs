@@ -333,8 +333,8 @@ impl<'a> Choice<'a> {
         // The project itself names the packages of a script's comment, so they need no consent.
         let script = self.case.facts.script.as_ref();
         let is_of_script = |name: &str| script.is_some_and(|script| script.packages.contains(name));
-        let of_script = of_index.iter().copied().filter(|name| is_of_script(name));
-        for name in environment.roots(&of_index).into_iter().chain(of_script) {
+        let of_script = of_index.iter().copied().filter(|name| is_of_script(name)).collect();
+        for name in &environment.roots(&of_index) | &environment.roots(&of_script) {
             if !environment.is_left_by_other_torch(name)
                 && (is_of_script(name) || self.offer(name, &self.unlisted_reason()))
             {

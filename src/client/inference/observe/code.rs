@@ -55,8 +55,12 @@ impl Code {
 
     /// The words that may be paths or modules.
     pub(super) fn words(&self) -> impl Iterator<Item = &str> {
-        let lines = self.lines().map(|(_, line)| line).filter(|line| {
+        let mut is_in_import = false;
+        let lines = self.lines().map(|(_, line)| line).filter(move |line| {
+            let continues_import = is_in_import;
+            is_in_import = (is_in_import || line.contains("import (")) && !line.contains(')');
             self.language != Language::Python
+                || continues_import
                 || SIGNS_IN_PYTHON.iter().any(|sign| line.contains(sign))
         });
         lines.flat_map(words).filter(|word| !word.is_empty())
@@ -98,7 +102,7 @@ struct Search<'a> {
     seen: BTreeSet<PathBuf>,
 }
 
-impl Search<'_> {
+impl<'a> Search<'a> {
     /// The new files that some code names, from the top of the project.
     fn named_by(&mut self, code: &Code) -> Vec<PathBuf> {
         let mut files = Vec::new();
@@ -111,11 +115,24 @@ impl Search<'_> {
             }
             let file_name = word.rsplit('/').next();
             for name in word.split(['/', '.']).chain(file_name) {
-                files.extend(self.by_name.remove(name).into_iter().flatten().map(PathBuf::from));
+                files.extend(self.take(name).into_iter().map(PathBuf::from));
             }
         }
         files.retain(|file| self.seen.insert(file.clone()));
         files
+    }
+
+    /// The files with a name that nothing has named before. A name that ends in a variable, such as
+    /// `main_$STAGE`, stands for all names with its start.
+    fn take(&mut self, name: &str) -> Vec<&'a str> {
+        match name.split_once('$') {
+            Some(("", _)) => Vec::new(),
+            Some((start, _)) => {
+                let matching = self.by_name.extract_if(.., |other, _| other.starts_with(start));
+                matching.flat_map(|(_, files)| files).collect()
+            }
+            None => self.by_name.remove(name).unwrap_or_default(),
+        }
     }
 
     /// The script at a path from the folder of the command, if it is sent.

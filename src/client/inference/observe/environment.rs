@@ -14,15 +14,18 @@ use crate::runtime::site_packages;
 /// The usual names of an environment in a project.
 const NAMES: [&str; 3] = [".venv", "venv", "env"];
 
+/// Most paths that are not sent, and are tested for being an environment.
+const LEFT_OUT_MAX: usize = 1_000;
+
 /// What marks the environments of tools such as gpuvine itself, and the `base` of conda.
 const NOT_OF_PROJECT: [&str; 3] = ["uv-receipt.toml", "pipx_metadata.json", "condabin"];
 
-/// The folder of the environment. `code` is that of the command, and `list` is the project's list
-/// of packages.
+/// The folder of the environment. `used` comes from [`used_in_project`], and `list` is the
+/// project's list of packages.
 pub(in crate::client::inference) fn find(
     project: &Project,
     command: &[OsString],
-    code: &[Code],
+    used: Option<&Path>,
     list: Option<&Path>,
 ) -> Option<PathBuf> {
     // A program with a whole path is one of the node, and has packages of its own.
@@ -35,14 +38,18 @@ pub(in crate::client::inference) fn find(
     // `uv run` ignores the active environment.
     let is_for_uv = list.is_some_and(|list| list.ends_with("uv.lock"));
     let found = if is_for_uv { own.or_else(active) } else { active().or(own) };
-    used_in_project(project, code).or(found)
+    used.map(Path::to_owned).or(found)
 }
 
 /// The virtual environment that scripts may activate or call, from the top of the project. The node
 /// shows the job's environment there.
-pub(super) fn place_in_project(project: &Project, code: &[Code], scan: &Scan) -> Option<PathBuf> {
-    let candidates = [used_in_project(project, code), with_usual_name(project), active()];
-    candidates.into_iter().flatten().find_map(|prefix| {
+pub(super) fn place_in_project(
+    project: &Project,
+    used: Option<&Path>,
+    scan: &Scan,
+) -> Option<PathBuf> {
+    let candidates = [used.map(Path::to_owned), with_usual_name(project), active()];
+    candidates.into_iter().flatten().chain(left_out(scan)).find_map(|prefix| {
         let place = prefix.strip_prefix(&project.root).ok()?;
         let is_left_out = !scan.has(place.as_os_str().as_bytes());
         (is_left_out && prefix.join("pyvenv.cfg").exists()).then(|| place.to_owned())
@@ -57,9 +64,31 @@ pub(super) fn activated_outside(project: &Project, code: &[Code]) -> Vec<String>
     used_by_scripts(project, code).filter(is_outside).map(|(place, ..)| place).collect()
 }
 
-fn used_in_project(project: &Project, code: &[Code]) -> Option<PathBuf> {
-    let mut prefixes = used_by_scripts(project, code).map(|(.., prefix)| prefix);
-    prefixes.find(|prefix| prefix.starts_with(&project.root))
+/// The virtual environment of the project that the command or its scripts use.
+pub(super) fn used_in_project(project: &Project, code: &[Code], scan: &Scan) -> Option<PathBuf> {
+    let by_name = left_out(scan).filter(|prefix| is_named_in(code, prefix));
+    let prefixes = used_by_scripts(project, code).map(|(.., prefix)| prefix).chain(by_name);
+    let named: Vec<PathBuf> = prefixes.filter(|prefix| prefix.starts_with(&project.root)).collect();
+    // A Makefile may also name the environments of other targets.
+    let mut usual = [active(), with_usual_name(project)].into_iter().flatten();
+    usual.find(|prefix| named.contains(prefix)).or_else(|| named.into_iter().next())
+}
+
+/// The virtual environments among what is not sent.
+fn left_out(scan: &Scan) -> impl Iterator<Item = PathBuf> {
+    let paths = scan.left_out.iter().take(LEFT_OUT_MAX).map(|entry| &entry.at);
+    paths.filter(|path| path.join("pyvenv.cfg").exists() && is_one(path)).cloned()
+}
+
+/// Whether a script has the name of an environment and activates one, as with `E=myenv` and
+/// `source $E/bin/activate`. The usual names are also ordinary words.
+fn is_named_in(code: &[Code], prefix: &Path) -> bool {
+    let name = prefix.file_name().unwrap_or_default().to_string_lossy();
+    let scripts = code.iter().filter(|code| code.language == Language::Shell);
+    let mut activating =
+        scripts.filter(|script| script.text.contains("/activate") || script.text.contains("/bin:"));
+    !NAMES.contains(&&*name)
+        && activating.any(|script| script.lines().any(|(_, line)| line.contains(&*name)))
 }
 
 /// The virtual environments whose programs scripts name, as in `myenv/bin/activate`. Each comes
@@ -71,10 +100,18 @@ fn used_by_scripts<'a>(
     let scripts = code.iter().filter(|code| code.language == Language::Shell);
     let lines = scripts.flat_map(|script| script.lines().map(move |line| (script, line)));
     lines.filter_map(|(script, (number, line))| {
-        let word = words(line).find(|word| word.contains("/bin/") && !word.starts_with("/bin/"))?;
-        let prefix = prefix_at(word.rsplit_once("/bin/")?.0, project)?;
+        let word = words(line).find(|word| environment_of(word).is_some())?;
+        let prefix = prefix_at(environment_of(word)?, project)?;
         Some((script.place(number), word, prefix))
     })
+}
+
+/// The folder in a path such as `myenv/bin/activate` or `myenv/bin/python3`.
+fn environment_of(path: &str) -> Option<&str> {
+    let (folder, program) = path.rsplit_once("/bin/")?;
+    let runs_python =
+        program == "activate" || program.starts_with("python") || program == "torchrun";
+    (runs_python && !folder.is_empty()).then_some(folder)
 }
 
 /// The virtual environment at a path that a script has, if there is one.

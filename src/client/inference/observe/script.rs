@@ -14,7 +14,7 @@ use crate::client::project::packages::read;
 /// The programs that follow the comment with their command `run`.
 const RUNNERS: [&str; 4] = ["hatch", "pdm", "pipx", "uv"];
 
-/// The packages that the comment names, or `None` if the comment stays in force.
+/// The installed packages that the comment needs, or `None` if the comment stays in force.
 pub(super) fn packages_in_environment(
     script: &Path,
     command: &[OsString],
@@ -36,7 +36,7 @@ pub(super) fn packages_in_environment(
     let has_own = origins.iter().any(|origin| matches!(origin, Origin::Local(_) | Origin::Url(_)));
     let has_all = environment.has_all(&requirements) && !origins.contains(&&Origin::Conda);
     let is_meant = has_own || has_all;
-    is_meant.then(|| requirements.into_iter().map(|requirement| requirement.name).collect())
+    is_meant.then(|| environment.needed_by(&requirements).into_iter().map(String::from).collect())
 }
 
 fn is_started_by_runner(script: &str, command: &[OsString]) -> bool {

@@ -34,10 +34,12 @@ pub(super) fn choose(installation: &Installation<'_>) -> Option<Choice> {
     // Without GPUs, only the processor limits the choice.
     let any_gpu = Target { gpu: GpuKind::Nvidia(0), architecture: architecture(), cuda_max: None };
     let mut choices = asked.choices(own_target().unwrap_or(any_gpu)).peekable();
+    let mut is_missing = false;
 
     while let Some(build) = choices.next() {
         if build.is_from_pypi() {
-            tell(&format!("the job has {build}, because your {version} does not suit this node"));
+            let why = if is_missing { "finds no index with" } else { "cannot use" };
+            tell(&format!("the job has {build}, because this node {why} your {version}"));
             return None;
         }
         let name = build.cuda_index().or_else(|| own_build.map(String::from))?;
@@ -52,6 +54,7 @@ pub(super) fn choose(installation: &Installation<'_>) -> Option<Choice> {
         if choices.peek().is_none() || on_index.has_version("torch", &version) {
             return Some(Choice { version, backend: on_index.torch_backend });
         }
+        is_missing = true;
     }
     None
 }

@@ -41,13 +41,20 @@ def translate(value: str, own: list[str]) -> str:
     if len(named) >= len(own):
         return ",".join(own)
 
-    # Processes with consecutive numbers get different GPUs.
     free, chosen = list(own), []
     for part in named:
-        preferred = own[int(part) % len(own)]
+        preferred = stand_in(int(part) % len(own), own)
         chosen.append(preferred if preferred in free else free[0])
         free.remove(chosen[-1])
     return ",".join(chosen)
+
+
+def stand_in(number: int, own: list[str]) -> str:
+    """The GPU for one of the numbers from 0. Different numbers get different GPUs."""
+    numbers = [str(index) for index in range(len(own))]
+    foreign = [index for index in numbers if index not in own]
+    unnumbered = [device for device in own if device not in numbers]
+    return str(number) if str(number) in own else unnumbered[foreign.index(str(number))]
 
 
 def has_old_vllm() -> bool:

@@ -41,21 +41,34 @@ class TorchGuard:
     The node checks a torch that it installs itself before the command starts.
     """
 
-    def find_spec(self, name: str, *_: object, **__: object) -> None:
-        if name == "torch" and inherits_torch_for_cpus():
-            sys.exit(
-                "gpuvine: the torch of this node's Python cannot use GPUs: add torch to a "
-                "requirements.txt, or to run on the CPU, add `-e UV_TORCH_BACKEND=cpu`"
-            )
+    def find_spec(self, name: str, *_: object, **__: object) -> ModuleSpec | None:
+        if name != "torch":
+            return None
+        from importlib.machinery import PathFinder
+
+        spec = PathFinder.find_spec(name)
+        if not spec or not is_inherited_build_for_cpus(spec):
+            return None
+        # A library that only asks whether torch exists does not call the loader.
+        spec.loader = self  # type: ignore[assignment]
+        return spec
+
+    def create_module(self, _spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, _module: object) -> None:
+        sys.exit(
+            "gpuvine: the torch of this node's Python cannot use GPUs: add torch to a "
+            "requirements.txt, or to run on the CPU, add `-e UV_TORCH_BACKEND=cpu`"
+        )
 
 
-def inherits_torch_for_cpus() -> bool:
+def is_inherited_build_for_cpus(spec: ModuleSpec) -> bool:
     import re
     from importlib.machinery import PathFinder
 
-    spec = PathFinder.find_spec("torch")
     # Beside JAX, torch usually only loads the data.
-    if not spec or not spec.origin or PathFinder.find_spec("jax"):
+    if not spec.origin or PathFinder.find_spec("jax"):
         return False
     if spec.origin.startswith((sys.prefix, os.getcwd() + os.sep)):
         return False
