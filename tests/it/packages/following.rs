@@ -77,6 +77,10 @@ async fn python_ignores_the_comment_of_a_script_that_runs_in_the_users_environme
     lab.locally(&root, "uv pip install upper tiny==1.5").await;
     assert_eq!(version(&["python"]).await, "1.5\n");
     assert_eq!(version(&["uv", "run"]).await, "2.0\n");
+
+    let with_mistake = script.replace("'upper']", "upper").replace("tiny.version", "'ran'");
+    std::fs::write(root.join("scripts/sft.py"), with_mistake.replace("import tiny; ", "")).unwrap();
+    assert_eq!(version(&["python"]).await, "ran\n");
     lab.mesh.stop().await.unwrap();
 }
 

@@ -24,7 +24,7 @@ pub(super) fn packages_in_environment(
     if is_started_by_runner(&text, command) {
         return None;
     }
-    let requirements = requirements(&text)?;
+    let requirements = requirements(&text).unwrap_or_default();
 
     // The user cannot run the script in an environment that lacks some of its packages, unless
     // those are optional. The user's own copy of a package shows that. Packages of conda would not
@@ -47,7 +47,7 @@ fn is_started_by_runner(script: &str, command: &[OsString]) -> bool {
     words.iter().any(|word| RUNNERS.contains(word)) && words.contains(&"run")
 }
 
-/// `None` if the comment is no valid TOML. The node then says what is wrong with it.
+/// `None` if the comment is no valid TOML.
 fn requirements(script: &str) -> Option<Vec<Requirement>> {
     let lines = script.lines().map(str::trim_end).skip_while(|line| *line != "# /// script");
     let block = lines.skip(1).take_while(|line| *line != "# ///");
