@@ -79,7 +79,7 @@ async fn python_ignores_the_comment_of_a_script_that_runs_in_the_users_environme
     assert_eq!(version(&["uv", "run"]).await, "2.0\n");
 
     let with_mistake = script.replace("'upper']", "upper").replace("tiny.version", "'ran'");
-    std::fs::write(root.join("scripts/sft.py"), with_mistake.replace("import tiny; ", "")).unwrap();
+    fs::write(root.join("scripts/sft.py"), with_mistake.replace("import tiny; ", "")).unwrap();
     assert_eq!(version(&["python"]).await, "ran\n");
     lab.mesh.stop().await.unwrap();
 }
