@@ -7,7 +7,7 @@ from pathlib import Path
 
 from crowd import Crowd
 from files import FLOOD, PLACES
-from machines import PATIENCE, Machines, soon
+from machines import DISK, PATIENCE, Machines, soon
 from plan import HURRY, USERS
 from reference import Reference, make_project
 from witnesses import Witnesses
@@ -28,12 +28,12 @@ def is_running(view):
 class Lab:
     """gpuvine's own view of a job only sets the pace, and says which promises it has made."""
 
-    def __init__(self, root, servers, days, roles, is_crowded=False):
+    def __init__(self, root, servers, days, roles, is_crowded=False, disk=DISK):
         self.root = root
         shutil.copytree(Path(__file__).with_name("program"), root / "program")
         self.witnesses = Witnesses(root / "witnesses")
         self.references = {user: Reference(root / "local" / user) for user in USERS}
-        self.machines = Machines(root, servers, days, roles, is_crowded)
+        self.machines = Machines(root, servers, days, roles, is_crowded, disk)
         self.crowd = Crowd(servers) if is_crowded else None
         for user in USERS:
             for machine in (f"{user}1", f"{user}2"):
@@ -188,7 +188,7 @@ class Lab:
         for typed, process in self.transcript:
             lines.append(typed)
             if process:
-                told = (process.stderr[:1500] + process.stdout[:300]).splitlines()
+                told = (process.stderr[:1500] + process.stdout[:1000]).splitlines()
                 lines += [f"      {line[:300]}" for line in told]
                 if code := process.popen.poll():
                     lines.append(f"      exit code {code}")

@@ -46,7 +46,7 @@ def ports_of_tasks():
 class Machines(AgingMesh):
     """All machines of a user have the project at the same path, in mount namespaces of their own."""
 
-    def __init__(self, root, servers, days, roles, is_crowded):
+    def __init__(self, root, servers, days, roles, is_crowded, disk):
         """The clock of the mesh is right once so many days have been skipped."""
         super().__init__(root)
         self.skip(max(0, DAYS_BEHIND - days))
@@ -59,7 +59,7 @@ class Machines(AgingMesh):
         # namespace of its own, so these ports are free.
         self.ports = {server: port for port, server in enumerate(servers, FIRST_PORT)}
         for server in servers:
-            self.mount(root / server, DISK, "700")
+            self.mount(root / server, disk, "700")
             # The daemon keeps a copy of the program here, which would be most of the disk.
             self.mount(root / server / "bin", 2 * self.program.stat().st_size, "755")
             if is_crowded:
@@ -91,6 +91,18 @@ class Machines(AgingMesh):
         variables = [f"HOME={home}", f"GPUVINE_DIR={self.root / machine}", "GPUVINE_IN_PLACE=0"]
         enter = ["nsenter", f"--mount={self.namespaces[machine]}"]
         return [*enter, *in_group, "env", f"--chdir={home}/{project}", *variables]
+
+    def separate(self, machine):
+        """Hides the only laptop's home folder from the servers, and gives it a /tmp of its own.
+
+        The generator sees that /tmp as `tmp` in the home folder.
+        """
+        self.inside(machine)
+        folder = self.home(machine) / "tmp"
+        folder.mkdir()
+        enter = ["nsenter", f"--mount={self.namespaces[machine]}"]
+        subprocess.run([*enter, "mount", "--bind", folder, "/tmp"], check=True)
+        self.mount(self.root / "home", DISK, "755")
 
     def cut_off(self, machine, seconds):
         """A server still reaches the ports of tasks, which do not run as root."""

@@ -15,10 +15,17 @@ import completeness
 import episodes
 import excuses
 import plan
+import results.drawing
 import trial
 from broken import DEFECTS
 from commands import COMMANDS
 from known_faults import KNOWN_FAULTS
+
+
+def draw(seed):
+    if seed >= results.FIRST_SEED:
+        return results.drawing.draw(seed)
+    return episodes.draw(seed, COMMANDS.values())
 
 
 def plans_of(word):
@@ -28,7 +35,7 @@ def plans_of(word):
         file = Path(word)
         return [(file.name, [plan.Step.parse(line) for line in file.read_text().splitlines()])]
     seeds = range(int(first), int(last or first) + 1)
-    return [(f"seed {seed}", episodes.draw(seed, COMMANDS.values())) for seed in seeds]
+    return [(f"seed {seed}", draw(seed)) for seed in seeds]
 
 
 def report(name, verdict):

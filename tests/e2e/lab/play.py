@@ -14,6 +14,7 @@ from pathlib import Path
 
 import excuses
 import psutil
+import results.playing
 import waiting
 from commands import COMMANDS
 from lab import Lab
@@ -59,9 +60,7 @@ def processor_seconds():
     return seconds
 
 
-def main(root, defect=None):
-    plan = (root / "plan").read_text()
-    steps = [Step.parse(line) for line in plan.splitlines()]
+def lab_for(root, plan, steps):
     days = sum(int(step.target) for step in steps if step.command == "days")
     roles = {step.machine: step.target for step in steps if step.command == "roles"}
     is_crowded = any(COMMANDS[step.command].is_crowded for step in steps)
@@ -69,16 +68,32 @@ def main(root, defect=None):
     lab = Lab(root, SERVERS if has_two_servers else SERVERS[:1], days, roles, is_crowded)
     if SERVERS[1] in plan:
         lab.machines.program.with_name("always-direct").touch()
+    return lab
+
+
+def play(lab, steps):
+    for step in steps:
+        lab.step_number += 1
+        COMMANDS[step.command].play(lab, step)
+    lab.step_number += 1
+    end_everything(lab)
+    for rule in RULES:
+        rule.check(lab)
+
+
+def main(root, defect=None):
+    plan = (root / "plan").read_text()
+    steps = [Step.parse(line) for line in plan.splitlines()]
+    if any(step.machine == results.MACHINE for step in steps):
+        lab = Lab(root, SERVERS[:1], days=0, roles={}, disk=results.playing.DISK)
+        player = results.playing.play
+    else:
+        lab, player = lab_for(root, plan, steps), play
     if defect:
         lab.wrapper = ["python3", "-S", root / "program/broken.py", defect]
+
     try:
-        for step in steps:
-            lab.step_number += 1
-            COMMANDS[step.command].play(lab, step)
-        lab.step_number += 1
-        end_everything(lab)
-        for rule in RULES:
-            rule.check(lab)
+        player(lab, steps)
     except Exception:  # noqa: BLE001
         lab.fault("the plan cannot be played", traceback.format_exc())
     for _, process in lab.transcript:
