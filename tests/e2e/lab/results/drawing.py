@@ -9,7 +9,9 @@ from results import MACHINE
 PLACES = ["runs", "runs", "runs", "data", "data", "dist", "build", "../exp", "../raw", "/tmp/run-7"]
 FOLDERS = ["last", "last", "checkpoint-1", "checkpoint-2"]
 ORDINARY_NAMES = ["best.pt", "model.bin", "train.log", "plot.ipynb"]
-CODE_NAMES = ["model.py", "CMakeLists.txt", "kernel.cxx", "requirements.txt"]
+# At the top of a project, the node would try to install this file.
+PACKAGE_LIST = "requirements.txt"
+CODE_NAMES = ["model.py", "CMakeLists.txt", "kernel.cxx", PACKAGE_LIST]
 HIDDEN_NAMES = [".done", ".complete"]
 # With small limits, the limits are 100 kB, 200 kB, 500 kB and 8 MB, and 20, 100 and 500 files.
 SIZES = [90_000, 110_000, 190_000, 210_000, 480_000, 520_000, 7_900_000, 8_100_000, 8_100_000]
@@ -42,7 +44,8 @@ class Ingredients(Drawing):
         verb, place = self.choice(verbs), self.choice(places)
         folder = f"{place}/{self.choice(self.folders)}"
         name, other = self.choice(self.names), self.choice(places)
-        file = self.choice([f"{place}/{name}"] * 3 + [name])
+        is_at_top = self.chance(0.25) and name != PACKAGE_LIST
+        file = name if is_at_top else f"{place}/{name}"
         moved = self.choice([f"{folder}:{other}/kept", f"{file}:{other}/moved-{name}"])
         values = {
             "write": f"{file}:{self.size()}",

@@ -7,7 +7,7 @@ rule demands a message.
 import os
 import re
 from collections.abc import Iterator
-from pathlib import PurePath
+from pathlib import Path, PurePath
 
 from trainer import CUT, PARTS, STARTED, Files
 
@@ -213,10 +213,15 @@ def starts_with_results(history: History, job: Job, expected: dict[str, tuple[st
             yield "a job starts without an earlier result", details
 
 
-def copy_has_files(history: History, job: Job, project: str, place: str) -> Faults:
-    """Applies after a `cp` that has succeeded."""
+def copy_has_files(history: History, job: Job, project: Path, place: str) -> Faults:
+    """Applies after a `cp` that has succeeded.
+
+    Like `cp -r`, it may put a folder into an existing one, unless that hides a stale result.
+    """
     now = history.look()
+    earlier = {other.name for other in job.earlier}
     for path, mark in sorted(job.left()):
-        found = now.get(history.real(history.home / project, path))
-        if is_within(path, place) and job.has_succeeded and found != mark:
+        found, nested = (now.get(history.real(project, it)) for it in (path, f"{place}/{path}"))
+        is_copied = found == mark or nested == mark and not (found and author_of(found) in earlier)
+        if is_within(path, place) and job.has_succeeded and not is_copied:
             yield "cp does not bring a file", f"{path} of {job.name}; the laptop has `{found}`"

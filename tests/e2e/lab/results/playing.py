@@ -189,12 +189,10 @@ class Player:
         code, _ = self._type("cp", f"{job.name}:{place}", target)
         paths = [path for path in job.states()[0][-1] if is_within(path, place)]
         self.history.note_edit([place])
-        for path in paths:
+        for path in [*paths, *(f"{place}/{path}" for path in paths)]:
             self.history.laptop.pop(self.history.real(self.project, path), None)
         if code == 0:
-            self._judge(
-                lambda: judge.copy_has_files(self.history, job, self.project.name, place), 0
-            )
+            self._judge(lambda: judge.copy_has_files(self.history, job, self.project, place), 0)
 
     def clean(self, step: Step) -> None:
         """Never confirms."""
