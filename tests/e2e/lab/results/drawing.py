@@ -6,7 +6,7 @@ from plan import Drawing, Step
 
 from results import MACHINE
 
-PLACES = ["runs", "runs", "runs", "data", "data", "dist", "build", "../exp", "../raw", "/tmp/run-7"]
+PLACES = ["runs"] * 4 + ["data", "../exp"] * 2 + ["dist", "build", "../raw", "/tmp/run-7"]
 FOLDERS = ["last", "last", "checkpoint-1", "checkpoint-2"]
 ORDINARY_NAMES = ["best.pt", "model.bin", "train.log", "plot.ipynb"]
 # At the top of a project, the node would try to install this file.
@@ -29,10 +29,11 @@ class Ingredients(Drawing):
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed)
-        self.places = sorted({self.choice(PLACES) for _ in range(2)})
+        self.places = sorted({self.choice(PLACES) for _ in range(self.choice([1, 2, 2]))})
         self.folders = [self.choice(FOLDERS) for _ in range(2)]
-        self.names = [self.choice(ORDINARY_NAMES), self.choice(CODE_NAMES + HIDDEN_NAMES * 2)]
-        self.large = self.choice(SIZES) if self.chance(0.5) else SMALL
+        others = CODE_NAMES + HIDDEN_NAMES * 2 if self.chance(0.6) else ORDINARY_NAMES
+        self.names = [self.choice(ORDINARY_NAMES), self.choice(others)]
+        self.large = self.choice(SIZES) if self.chance(0.6) else SMALL
         self.local_places = [place for place in self.places if place[0] != "/"] or ["runs"]
         self.inside = [place for place in self.local_places if "/" not in place]
         self.linked = [place for place in self.inside if self.chance(0.15)]
@@ -127,7 +128,7 @@ class Ingredients(Drawing):
         unreported: Words = []
 
         for name in ("j1", "j2", "j3")[: self.choice([2, 2, 3])]:
-            options = self.job_options() if self.chance(0.3) else options
+            options = self.job_options() if self.chance(0.4) else options
             actions = self.job_actions() if self.chance(0.3) else actions
             words = [*actions, *["fail"] * self.sometimes("fail", 0.4, share=0.15)]
             is_array = self.sometimes("array", 0.7, share=0.2)
