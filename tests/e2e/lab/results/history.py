@@ -23,6 +23,11 @@ def is_outside(path: str) -> bool:
     return path.startswith(("../", "/"))
 
 
+def is_scratch(path: str) -> bool:
+    """In /tmp, gpuvine promises to keep only weights."""
+    return path.startswith("/tmp/") and not path.endswith(".pt")
+
+
 def author_of(mark: str) -> str:
     """The name of a job, or `user`."""
     return mark.split()[1].partition(".")[0]
@@ -91,19 +96,24 @@ class Job:
         """The path and the mark of each file that it has written or moved, and not removed."""
         return {item for states in self.states() for item in states[-1].items() - states[0].items()}
 
+    def transitions(self) -> list[tuple[Files, Files]]:
+        """Its files before and after each action."""
+        return [pair for states in self.states() for pair in pairwise(states)]
+
     def changed(self) -> set[str]:
-        pairs = (pair for states in self.states() for pair in pairwise(states))
-        return {path for before, after in pairs for path, _ in before.items() ^ after.items()}
+        return {path for old, new in self.transitions() for path, _ in old.items() ^ new.items()}
 
     def displaced(self) -> set[str]:
         """The marks of the files that it has had, and has replaced, deleted or moved."""
-        pairs = (pair for states in self.states() for pair in pairwise(states))
-        return {mark for before, after in pairs for _, mark in before.items() - after.items()}
+        return {mark for old, new in self.transitions() for _, mark in old.items() - new.items()}
 
     def destroyed(self) -> set[str]:
-        """The same without those that it has only moved."""
-        pairs = (pair for states in self.states() for pair in pairwise(states))
-        return {mark for before, after in pairs for mark in {*before.values()} - {*after.values()}}
+        """The same without the files that it has moved to a place where they are kept."""
+        marks = set()
+        for old, new in self.transitions():
+            kept = {mark for path, mark in new.items() if not is_scratch(path)}
+            marks |= {mark for _, mark in old.items() - new.items()} - kept
+        return marks
 
 
 def named_places(step: Step, home: str) -> list[tuple[str, str]]:

@@ -12,7 +12,7 @@ from pathlib import Path, PurePath
 from trainer import CUT, PARTS, STARTED, Files
 
 from results.drawing import CODE_NAMES, HIDDEN_NAMES
-from results.history import SUFFIX, History, Job, author_of, is_outside, is_within
+from results.history import SUFFIX, History, Job, author_of, is_outside, is_scratch, is_within
 
 # The small limits for the files of a job without `--out`, and for the files that a job starts with.
 NEW_BYTES_MAX, NEW_FILES_MAX = 200_000, 100
@@ -53,8 +53,7 @@ def missing(history: History, job: Job) -> list[tuple[str, str]]:
     """The files that the job has left, that no later job has destroyed, and that never arrived."""
     settled = history.arrived | history.destroyed()
     files = [(path, mark) for path, mark in job.left() if mark not in settled]
-    # In /tmp, gpuvine promises only weights.
-    files = [(path, mark) for path, mark in files if path[0] != "/" or path.endswith(".pt")]
+    files = [(path, mark) for path, mark in files if not is_scratch(path)]
     return sorted((path, mark) for path, mark in files if not mark.endswith(CUT))
 
 
@@ -120,7 +119,8 @@ def checkpoints_are_whole(history: History, now: Files) -> Faults:
 def may_be_kept(history: History, job: Job, path: str) -> bool:
     """Whether the plan has a reason why a file that gets the name arrives only with `pull`."""
     if job.has_out_for(path):
-        return False
+        # `--out .` follows no link.
+        return job.has_out_for(".") and job.is_behind_link(path)
     if job.step.has_out or is_outside(path) or path.split("/")[0] in BUILD_FOLDERS:
         return True
     if job.is_behind_link(path) or path.endswith((*CODE_NAMES, *HIDDEN_NAMES)):
