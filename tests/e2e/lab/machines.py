@@ -97,12 +97,15 @@ class Machines(AgingMesh):
 
         The generator sees that /tmp as `tmp` in the home folder.
         """
+        # Only the laptop's namespace keeps this disk, which has the mount point of its home folder.
+        self.mount(self.root / "home", DISK, "755")
         self.inside(machine)
+        subprocess.run(["umount", self.root / "home"], check=True)
+
         folder = self.home(machine) / "tmp"
         folder.mkdir()
         enter = ["nsenter", f"--mount={self.namespaces[machine]}"]
         subprocess.run([*enter, "mount", "--bind", folder, "/tmp"], check=True)
-        self.mount(self.root / "home", DISK, "755")
 
     def cut_off(self, machine, seconds):
         """A server still reaches the ports of tasks, which do not run as root."""

@@ -165,9 +165,11 @@ class Script:
                 self.wait_at_gate()
             elif action != "fail":
                 author = f"{self.name}.{self.index} {number}"
-                # A write that the node refuses leaves no file to account for.
-                with contextlib.suppress(OSError):
+                try:
                     perform(action.replace("%", self.index), author, self.locate, self.wait_at_gate)
+                except OSError as error:
+                    # A write that the node refuses leaves no file to account for.
+                    print(f"action {number}: {error.strerror}", file=sys.stderr)
                 self.note("acted")
         self.note("done")
         sys.exit("fail" in self.actions)
