@@ -20,8 +20,8 @@ START_BYTES_MAX, START_FILES_MAX = 500_000, 500
 # A larger input is sent as data.
 DATA_BYTES_MIN, DATA_FILES_MIN = 100_000, 20
 BUILD_FOLDERS = ("dist", "build")
-# How gpuvine calls the places outside of the project.
-OUTSIDE_PLACE = r"/(tmp|job-tmp|beside-project-[^/]*|\.gpuvine_outside(/[^/]*)?)$"
+# How gpuvine calls the folders above the outside paths. `ada` is the home folder.
+OUTSIDE_PLACE = r"/(tmp|job-tmp|beside-project-[^/]*(/ada)?|\.gpuvine_outside(/[^/]*)?)$"
 
 Faults = Iterator[tuple[str, str]]
 
