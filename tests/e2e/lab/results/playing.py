@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import signal
 import subprocess
 from collections.abc import Callable
 from functools import partial
@@ -203,10 +204,15 @@ class Player:
             self.lab.say(f"the user: {action}")
             verb, *values = action.split(":")
             self._look()
+
+            # Otherwise a file could arrive and be overwritten without a look at it.
+            self.lab.machines.signal_all(LAPTOP, signal.SIGSTOP)
+            self.history.look()
             author = f"user.{self.lab.step_number} {number}"
             trainer.perform(action, author, lambda path: f"{self.project}/{path}")
             self.history.note_edit(values[: 2 if verb in ("move", "swap") else 1])
             self.history.laptop = self.history.look()
+            self.lab.machines.signal_all(LAPTOP, signal.SIGCONT)
 
     def ignore(self, step: Step) -> None:
         with (self.project / ".gitignore").open("a") as file:
