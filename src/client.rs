@@ -1,4 +1,4 @@
-//! Describes a job, sends it with its files, and gets its results. All front ends share this.
+//! Describes a job, and sends it with its files. All front ends share this, and `results`.
 //!
 //! It runs as the user, and never prints or exits: it returns an [`Error`], and tells a
 //! [`Progress`](progress::Progress) what it does. Each module imports only those above it:
@@ -6,7 +6,7 @@
 //! - `history`: how each job was submitted, for `gpuvine rerun`.
 //! - `job`: the options of a job, and the request that they mean.
 //! - `slurm`: Slurm's options as the same options.
-//! - `project`, `task_files`, `results`: files on their way to a job, and back.
+//! - `project`, `task_files`: files on their way to a job, and back.
 //! - `sources`: merges the options of a script, a job file and a command line.
 //! - `in_place`: a job in the directory and with the variables of its submitter.
 //! - `inference`: observes the project, and decides what a job needs besides its options.
@@ -20,18 +20,16 @@ pub(crate) mod failure;
 mod folders;
 pub(crate) mod history;
 pub(crate) mod in_place;
-mod indexes;
 pub(crate) mod inference;
 pub(crate) mod job;
 mod links;
 pub(crate) mod pipeline;
 pub(crate) mod progress;
 pub(crate) mod project;
-pub(crate) mod results;
 pub(crate) mod service_data;
 pub(crate) mod slurm;
 pub(crate) mod sources;
-mod start_files;
+pub(crate) mod start_files;
 pub(crate) mod submit;
 pub(crate) mod task_files;
 pub(crate) mod transcript;
@@ -42,7 +40,6 @@ use std::fs::{File, TryLockError};
 
 pub(crate) use self::error::{Error, ErrorKind, explain_numbers};
 pub(crate) use self::folders::{state_home, user_folder};
-pub(crate) use self::indexes::index_of;
 use crate::model::time::Duration;
 
 /// The variable that all processes of `gpuvine demo` have. Its value is the demo's directory.

@@ -22,7 +22,6 @@ pub(crate) mod edits;
 mod fetch;
 mod hashing;
 mod incoming;
-pub(crate) mod index;
 mod inherit;
 mod link;
 mod listing;
@@ -54,9 +53,7 @@ pub(crate) use self::carried::Latest;
 pub(crate) use self::checksums::Checksums;
 pub(crate) use self::collect::{CollectError, LEFT_OUT_MAX, NOT_A_FILE, Source};
 pub(crate) use self::copy::{CopyError, CopyOwner, with_results};
-pub(crate) use self::destination::{
-    Admission, Destination, Difference, Guard, Kept, Receipt, Withheld,
-};
+pub(crate) use self::destination::{Destination, Difference, Guard, Receipt};
 pub(crate) use self::downloads::{DownloadedCopy, FileVersion};
 pub(crate) use self::fetch::{Fetch, FetchError, ask, found, in_time, while_wanted};
 pub(crate) use self::hashing::hash_start;

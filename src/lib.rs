@@ -48,6 +48,8 @@ mod proxy;
 #[cfg(all(test, feature = "daemon"))]
 mod reference;
 #[cfg(feature = "daemon")]
+mod results;
+#[cfg(feature = "daemon")]
 pub mod runtime;
 #[cfg(feature = "daemon")]
 mod signals;

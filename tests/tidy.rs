@@ -80,7 +80,7 @@ fn lines_with(source: &Source, words: &[&str]) -> Vec<usize> {
 
 /// Allowed imports: each part, and the parts that it may import besides itself. Parts that are not
 /// listed (`cli`, `daemon`) may import everything; `cli` has a rule of its own.
-const IMPORTS: [(&str, &[&str]); 23] = [
+const IMPORTS: [(&str, &[&str]); 24] = [
     ("model", &[]),
     ("core::mesh", &["model"]),
     ("core::scheduler", &["model"]),
@@ -93,10 +93,30 @@ const IMPORTS: [(&str, &[&str]); 23] = [
     ("wire", &["core::mesh", "model"]),
     ("api", &["core", "model"]),
     ("auth", &["core::mesh", "model", "wire"]),
-    ("client", &["api", "clock", "config", "content", "fs", "model", "runtime", "slurm", "wire"]),
+    (
+        "client",
+        &[
+            "api", "clock", "config", "content", "fs", "model", "results", "runtime", "slurm",
+            "wire",
+        ],
+    ),
+    ("results", &["api", "client", "clock", "content", "fs", "model", "runtime"]),
     ("proxy", &["api", "clock", "core::policy", "model", "wire"]),
     ("fs", &["model"]),
-    ("content", &["clock", "fs", "model", "runtime", "wire"]),
+    (
+        "content",
+        &[
+            "clock",
+            "fs",
+            "model",
+            "results::index",
+            "results::limits",
+            "results::rule",
+            "results::scope",
+            "runtime",
+            "wire",
+        ],
+    ),
     ("gpu", &["clock", "model"]),
     ("inside", &["model", "wire"]),
     ("net", &["core::mesh", "core::policy", "model", "wire"]),

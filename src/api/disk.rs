@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use super::JobView;
 use super::mesh::SilentNode;
 use crate::model::results::Wanted;
 
@@ -151,6 +152,19 @@ pub(crate) struct Delivered {
     /// Whether the user has also got the files that `--out` has not named.
     #[serde(default)]
     pub(crate) all: bool,
+    /// Whether some of the results were not downloaded, so that the nodes have their only copy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_kept: bool,
+}
+
+impl Delivered {
+    /// For the results of a whole job. `None` unless the job has run and ended.
+    pub(crate) fn of(job: &JobView) -> Option<Self> {
+        let has_one_node = job.earlier.is_empty() && job.gang.is_none() && job.array.is_none();
+        let node = job.node.clone().filter(|_| has_one_node);
+        (job.state.is_ended() && job.batch.is_none() && (node.is_some() || !has_one_node))
+            .then(|| Self { ids: vec![job.id.clone()], node, ..Self::default() })
+    }
 }
 
 /// `/v1/jobs/{job}/follower`: the process that writes the output of a detached job to files. The

@@ -14,7 +14,7 @@ use crate::api::client::Client;
 use crate::api::client::FOLLOW_AGAIN;
 use crate::api::messages;
 use crate::client::job::output::OutputOptions;
-use crate::client::results::unnamed::tell_left_files;
+use crate::results::unnamed::tell_missing_files;
 use crate::signals::Signals;
 
 /// The tail of a job that is followed from its start.
@@ -108,8 +108,8 @@ pub(crate) async fn run(
         // The exit code does not depend on the download.
         let _ = wait::ended(client, &id).await;
     }
-    if !has_results && !quiet {
-        tell_left_files(client, &id, printer).await;
+    if !has_results && !args.background {
+        tell_missing_files(client, &id, printer, quiet).await;
     }
     if !has_results || args.background {
         return Ok(exit);
@@ -120,9 +120,7 @@ pub(crate) async fn run(
     }
     let job = wait::ended(client, &id).await?;
     messages::results(&job).iter().for_each(|told| printer.message(told));
-    if !quiet {
-        tell_left_files(client, &id, printer).await;
-    }
+    tell_missing_files(client, &id, printer, quiet).await;
     // Missing results must not look like success.
     Ok(if exit == Exit::Task(0) && wait::lacks_results(&job) { Exit::Failed } else { exit })
 }

@@ -14,6 +14,7 @@ use crate::clock;
 use crate::model::order::Order as _;
 use crate::model::text::shorten;
 use crate::model::time::WallTime;
+use crate::results::arrival;
 
 /// Most ended jobs that are listed in a terminal, unless its user has chosen which ones.
 const ENDED_MAX: usize = 20;
@@ -118,7 +119,7 @@ pub(super) fn name(job: &JobView) -> &str {
 /// Why the job waits or how it ended, how long it ran, where its results are, which notification
 /// has failed, and when its files were removed.
 fn reason(job: &JobView) -> String {
-    let (results, ended) = (messages::results(job), job.ended.as_deref());
+    let (results, ended) = (arrival::describe(job), job.ended.as_deref());
     let ended = ended.and_then(|ended| ended.parse::<WallTime>().ok());
     // A lost job may have ended long before that was noticed.
     let is_known = job.array.is_none() && job.state != JobStatus::Lost;

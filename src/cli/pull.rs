@@ -2,10 +2,10 @@
 
 mod backup;
 
-use std::fs::File;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::disk;
 use super::exit::{Exit, Failure};
@@ -14,25 +14,27 @@ use crate::api::Code;
 use crate::api::client::Client;
 use crate::api::disk::{Delivered, DiskItem, DiskKind, DiskQuery, DiskTask, Disks};
 use crate::api::{JobStatus, JobView};
-use crate::client::index_of;
 use crate::client::job::JobOptions;
 use crate::client::job::check_destination;
 use crate::client::pipeline::arrival::shared_paths;
 use crate::client::pipeline::registry::Registry;
 use crate::client::progress::Notice;
 use crate::client::project::Project;
-use crate::client::results::{differing_ranks, is_complete, missing_part};
-use crate::client::task_files::{TaskFiles, not_copied, received};
-use crate::content::{Destination, Guard, Receipt, Selection};
+use crate::client::task_files::{TaskFiles, received};
+use crate::content::Receipt;
 use crate::model::array::Array;
 use crate::model::compat::features::Release;
 use crate::model::compat::folder_id::FolderId;
 use crate::model::id::{Attempt, JobId};
 use crate::model::order::Order as _;
 use crate::model::pipeline::SharedPath;
-use crate::model::results::Wanted;
+use crate::model::results::{Results, Wanted};
 use crate::model::shell_command::ShellCommand;
 use crate::model::text::printable;
+use crate::results::account::Account;
+use crate::results::download::{Download, Origin, Received};
+use crate::results::index::IndexedJob;
+use crate::results::indexes::index_of;
 use crate::runtime::task_of;
 
 #[derive(Debug, clap::Args)]
@@ -56,6 +58,25 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
+    let (sum, told, exit) = Box::pin(get(&args, client, printer)).await?;
+    printer.value(&sum, |_| told.clone())?;
+    Ok(exit)
+}
+
+/// Pulls the files that `gpuvine run` has offered. Standard output belongs to the job.
+pub(super) async fn offered(job: &str, client: &Client, printer: &Printer) -> Result<(), Failure> {
+    let args = Args { job: job.to_owned(), to: None, all: true };
+    let (_, told, _) = Box::pin(get(&args, client, printer)).await?;
+    printer.message(&told);
+    Ok(())
+}
+
+/// Returns what has arrived, for programs and for people.
+async fn get(
+    args: &Args,
+    client: &Client,
+    printer: &Printer,
+) -> Result<(Value, String, Exit), Failure> {
     let to = args.to.as_deref();
     to.map_or(Ok(()), check_destination)?;
     let known = disk::known_job(&args.job, client).await?;
@@ -68,6 +89,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         has_shared: false,
         has_more: false,
         is_indexed: false,
+        elements: BTreeMap::new(),
         has_ranks: known.as_ref().is_some_and(|job| job.gang.is_some()),
         attempt: known.as_ref().map(|job| Attempt(job.attempt)),
         service: known
@@ -109,12 +131,12 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         (is_all, shared) => is_all? && shared != Some(false),
     };
     let sum = json!({ "job": pull.job, "files": pull.sum.files, "bytes": pull.sum.bytes });
-    printer.value(&sum, |_| match pull.sum.files {
+    let told = match pull.sum.files {
         0 if !is_all => "received no file".into(),
         0 if pull.has_more => "nothing to copy: the files in --out are already here".into(),
         _ => received(&pull.sum),
-    })?;
-    Ok(if is_all { Exit::Done } else { Exit::Failed })
+    };
+    Ok((sum, told, if is_all { Exit::Done } else { Exit::Failed }))
 }
 
 /// Gets what the tasks of a job have left, and returns whether that was all.
@@ -152,6 +174,12 @@ async fn own_files(text: &str, pull: &mut Pull<'_>) -> Result<bool, Failure> {
         pull.attempt.map_or(disks.silent.is_empty(), |last| attempt_of(first) == Some(last));
     pull.is_indexed = is_last && !pull.has_ranks && tasks.len() == 1;
     pull.job.clone_from(job);
+    if first.is_batch
+        && let Ok((home, array)) = client.find(job).await
+    {
+        let batches = tasks.iter().map(|(.., task)| task.task.clone()).collect();
+        pull.elements = Origin::of_batches(&array, batches, &home).await;
+    }
     let joined = Box::pin(pull.all_nodes(first)).await;
     if joined.is_some() {
         tasks.clear();
@@ -178,6 +206,9 @@ async fn own_files(text: &str, pull: &mut Pull<'_>) -> Result<bool, Failure> {
         // The nodes look for other files when they hear that the results have arrived.
         let items = client.items_of(job, None).await;
         pull.has_more = items.iter().any(|(_, item)| item.kind == DiskKind::Unnamed);
+    }
+    if is_all && !pull.has_more && pull.has_ended {
+        index_of(&pull.create_folder(first)?.canonicalize()?).set_account(job, &Account::default());
     }
     if pull.has_more {
         let mut again = ShellCommand::new("gpuvine pull").arg(job).literal("--all");
@@ -223,6 +254,8 @@ struct Pull<'a> {
     has_more: bool,
     /// Whether the files come from the job's last attempt alone, and so belong into the index.
     is_indexed: bool,
+    /// The first element of each batch of an array.
+    elements: BTreeMap<String, Origin>,
     /// Whether the job has run on several nodes, and its last attempt if it is known.
     has_ranks: bool,
     attempt: Option<Attempt>,
@@ -231,13 +264,6 @@ struct Pull<'a> {
     client: &'a Client,
     printer: &'a Printer,
     sum: Receipt,
-}
-
-/// What has come from one folder.
-struct Got {
-    /// Whether the folder has any of the files that were asked for.
-    has_some: bool,
-    is_all: bool,
 }
 
 impl Pull<'_> {
@@ -294,7 +320,7 @@ impl Pull<'_> {
 
     /// Gets the results of a job on several nodes as those of one folder. `None` if the job is of
     /// another kind, or if each node has to be asked by itself.
-    async fn all_nodes(&mut self, task: &DiskTask) -> Option<Got> {
+    async fn all_nodes(&mut self, task: &DiskTask) -> Option<Received> {
         if task.is_batch || self.wants_all || !self.has_ended {
             return None;
         }
@@ -313,7 +339,7 @@ impl Pull<'_> {
         self.is_indexed = false;
         let got = got.unwrap_or_else(|failure| {
             self.printer.error(&failure);
-            Got { has_some: false, is_all: false }
+            Received { is_all: false, ..Received::nothing() }
         });
 
         if !got.is_all {
@@ -371,7 +397,8 @@ impl Pull<'_> {
         }
         if is_all && is_final {
             let (ids, node) = (vec![task.task.clone()], Some(node.to_owned()));
-            self.client.confirm(&Delivered { ids, node, output: false, all: has_unnamed }).await;
+            let delivered = Delivered { ids, node, all: has_unnamed, ..Delivered::default() };
+            self.client.confirm(&delivered).await;
         }
         Ok(is_all)
     }
@@ -391,60 +418,62 @@ impl Pull<'_> {
         task: &DiskTask,
         wanted: &Wanted,
         to: &Path,
-    ) -> Result<Got, Failure> {
-        let selection = Selection::new(&wanted.patterns).map_err(std::io::Error::other)?;
+    ) -> Result<Received, Failure> {
+        let root = to.canonicalize()?;
+        let element = self.elements.get(&task.task);
+        let index = (self.is_indexed || element.is_some()).then(|| index_of(&root));
+        let indexed = index.as_ref().and_then(|index| index.job(&self.job)).unwrap_or_default();
+        let indexed = IndexedJob { id: self.job.clone(), is_inferred: false, ..indexed };
+        let results = Results { root: root.clone(), wanted: wanted.clone(), ..Results::default() };
+        let download = Download::new(results, indexed, index.clone())?;
+
         // The id comes from another node, and becomes part of a name.
         let job: String = self.job.chars().filter(char::is_ascii_alphanumeric).collect();
-        let index = index_of(&to.canonicalize()?);
         let service = shared_path_of(task).and(self.service.as_ref());
-        let guard = Guard {
-            suffix: format!("job-{job}"),
-            index: self.is_indexed.then(|| (index.clone(), self.job.clone())),
+        let origin = Origin {
+            id: element.map_or(&self.job, |element| &element.id).clone(),
+            suffix: element.map_or_else(|| format!("job-{job}"), |element| element.suffix.clone()),
+            has_succeeded: !self.is_indexed || self.has_succeeded,
+            is_pulled: true,
             is_backup: service.is_some(),
-            has_failed: self.is_indexed && !self.has_succeeded,
-            ..Guard::default()
+            ..Origin::default()
         };
-        let destination = Destination::new(File::open(to)?.into(), selection).guard(guard);
+        let destination = download.guarded(&origin);
         // With the journal, a second backup replaces the files of the first.
         if let Some(id) = shared_path_of(task)
-            && let Ok(journal) = Registry::of(&to.canonicalize()?, self.client).pulled(id)
+            && let Ok(journal) = Registry::of(&root, self.client).pulled(id)
         {
-            destination.continue_with(journal)?;
+            download.continue_with(journal)?;
             // This only lists what earlier commands have copied.
             destination.take_receipt();
         }
-        let wanted = Wanted { bytes_max: destination.size(), ..wanted.clone() };
-        let get = Box::pin(async {
-            match service {
-                Some(name) => backup::get(name, files, wanted.clone(), &destination).await,
-                None => Ok(files.get(&wanted, &destination).await?),
-            }
-        });
+
         let what = format!("getting the files of job {job}");
         let mut notice = Notice::new(self.printer, false);
-        let (has_some, mut left_out) =
-            notice.during_transfer(&what, destination.left.subscribe(), get).await?;
-        destination.sync()?;
-        if self.is_indexed && self.has_ended {
-            if missing_part(self.has_ranks, &left_out).is_none() {
-                index.set_arrived(&self.job);
+        let (has_some, mut left_out) = match service {
+            Some(name) => {
+                let wanted = Wanted { bytes_max: destination.size(), ..wanted.clone() };
+                let get = Box::pin(backup::get(name, files, wanted, &destination));
+                notice.during_transfer(&what, destination.left.subscribe(), get).await?
             }
-            differing_ranks(&destination).inspect(|note| self.printer.message(note));
-        }
-
+            None => download.fetch_telling(files, &origin, &what, &mut notice).await?,
+        };
         if service.is_some() && self.to.is_some() && destination.has_kept() {
             let why = "a file of the earlier backup was changed here; give --to a new directory";
             left_out.push((Default::default(), why.to_owned()));
         }
-        let mut receipt = destination.take_receipt();
-        left_out.append(&mut receipt.refused);
-        not_copied(&left_out).for_each(|told| self.printer.message(&told));
-        for (path, _) in &receipt.beside {
-            self.printer.message(&format!("kept your file; the job's version is {path}"));
+
+        let received = download.report((has_some, left_out), &origin, self.has_ranks);
+        download.flush(&received)?;
+        if let Some(index) =
+            index.filter(|_| self.is_indexed && self.has_ended && !received.lacks_part)
+        {
+            index.set_account(&self.job, &received.account);
         }
-        self.sum.files += receipt.files;
-        self.sum.bytes += receipt.bytes;
-        Ok(Got { has_some, is_all: is_complete(&left_out, &wanted) })
+        received.notes.iter().for_each(|note| self.printer.message(note));
+        self.sum.files += received.receipt.files;
+        self.sum.bytes += received.receipt.bytes;
+        Ok(received)
     }
 }
 

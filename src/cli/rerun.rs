@@ -338,10 +338,21 @@ impl Rerun<'_> {
 
     /// Returns the new job, if this dependent follows.
     async fn repeat_dependent(&mut self, old: &JobView) -> Result<Option<JobView>, Failure> {
-        if !self.history.is_left_behind(&old.id, self.client).await? {
-            return Ok(None);
-        }
         let shown = describe(old);
+        if !self.history.is_left_behind(&old.id, self.client).await? {
+            if old.state != JobStatus::Waiting || !self.history.reads_replaced_results(&old.id) {
+                return Ok(None);
+            }
+            // A script may be waiting for a queued job by its id.
+            if old.cause != Some(JobReason::Held) {
+                self.printer.message(&format!("{shown} will read the results of the earlier run"));
+                stderr::hint(&format!(
+                    "for the new ones: gpuvine cancel {0}; gpuvine rerun {0}",
+                    old.id
+                ));
+                return Ok(None);
+            }
+        }
         if let Some(first) = self.history.obstacle(&old.id, self.client).await? {
             self.printer.message(&format!("{shown} does not follow yet: {}", self.needs(&first)));
             stderr::hint(&advice::with_dependents(&first));

@@ -12,6 +12,7 @@ use crate::api::{AttemptView, JobView, Revision, messages};
 use crate::model::id::split_element;
 use crate::model::shell_command::ShellCommand;
 use crate::model::text::printable;
+use crate::results::arrival;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  gpuvine show llama")]
@@ -104,7 +105,7 @@ fn text(Shown { job, revision, edited, gpu_use }: &Shown) -> Vec<String> {
     lines.extend(some("ends by", &job.ends_by));
     lines.extend(job.exit_code.map(|code| line("exit code", &code.to_string())));
     lines.extend(some("GPU use", gpu_use));
-    lines.extend(some("results", &messages::results(job)));
+    lines.extend(some("results", &arrival::describe(job)));
     lines.extend(messages::notifications(job).iter().map(|told| line("notify", told)));
     lines.extend(some("files", &job.files_removed));
     lines.extend(some("edited", &edited.as_ref().map(edit_times)));

@@ -180,7 +180,10 @@ impl UserInput {
             let mut next = Frame::Control(ToTask::Resize(size()));
             // Fails when the job has ended.
             while send.send(framed(&next)).await.is_ok() {
-                next = self.next().await;
+                tokio::select! {
+                    frame = self.next() => next = frame,
+                    () = send.closed() => return,
+                }
             }
         });
         receive

@@ -12,16 +12,19 @@ use crate::api::disk::OutputFollower;
 use crate::api::{Code, DeliveryState, JobStatus, JobView, messages};
 use crate::client::history::left_elements;
 use crate::client::progress::Notice;
-use crate::client::results::unnamed::tell_left_files;
 use crate::clock;
 use crate::model::text::printable;
 use crate::model::time::{Duration, Instant, parse_duration};
+use crate::results::unnamed::tell_missing_files;
 
 /// The exit code after `--timeout`: `EX_TEMPFAIL`. 124 means that a job has reached its own limit.
 const TIMED_OUT: u8 = 75;
 
 /// How long `wait` may still take after `--timeout`, to ask for the states and print them.
 const TOLD_WITHIN: Duration = Duration::from_secs(5);
+
+/// Jobs about whose files their nodes are asked at the same time.
+const ASKED_AT_ONCE: usize = 16;
 
 /// Shortest time between two requests.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
@@ -40,7 +43,7 @@ pub(crate) struct Args {
     /// The jobs: their names, numbers, or the starts of their ids
     #[arg(required = true, value_name = "JOB")]
     jobs: Vec<String>,
-    /// Print only how the jobs have ended, without their errors, GPU use and left files
+    /// Print only how the jobs have ended, and which of their files are not here
     #[arg(short, long)]
     quiet: bool,
     /// Return as soon as one of the jobs has ended, and print only that job
@@ -100,9 +103,16 @@ async fn wait_and_tell(
     printer.value(&diagnosed, |_| lines(&jobs))?;
     if !args.quiet {
         usage::tell(client, &jobs, printer).await;
-        if let [job] = jobs.as_slice() {
-            tell_left_files(client, &job.id, printer).await;
-        }
+    }
+    for some in jobs.chunks(ASKED_AT_ONCE) {
+        join_all(
+            some.iter().map(|job| {
+                tell_missing_files(client, &job.id, printer, args.quiet || jobs.len() > 1)
+            }),
+        )
+        .await;
+    }
+    if !args.quiet {
         why::tell(&diagnosed, printer);
     }
     let is_good = |job: &JobView| job.state == JobStatus::Succeeded && !lacks_results(job);

@@ -30,6 +30,7 @@ use crate::model::id::JobId;
 use crate::model::order::Order as _;
 use crate::model::pipeline::{Pipeline, SHARED_MAX, STAGES_MAX, SharedPath, overlap};
 use crate::model::text::printable;
+use crate::results::wanted;
 
 /// The state of the other jobs before the project is read. Results that arrive meanwhile may be
 /// missing among the files that are sent.
@@ -83,7 +84,7 @@ impl OtherJobs {
         for (job, is_foreign) in jobs {
             if stages::is_of(job, &project.root) {
                 after.extend(stages.add_job(job, *is_foreign, client, &project.root).await);
-            } else if stages::has_results(job) {
+            } else if wanted::has_results(job) {
                 progress.message(&format!(
                     "the job starts without the results of job {}, which has \
                      another project directory",

@@ -12,14 +12,14 @@ pub(super) mod image;
 pub(crate) mod news;
 mod once_ignored;
 pub(super) mod outgoing;
-pub(super) mod outside;
+pub(crate) mod outside;
 pub(super) mod packages;
 mod packs;
 pub(crate) mod revision;
 mod rules;
 mod scan;
 mod sources;
-pub(super) mod upload;
+pub(crate) mod upload;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
@@ -27,11 +27,14 @@ use std::path::{Path, PathBuf};
 
 pub(super) use self::hashes::{hashed, unread};
 pub(super) use self::once_ignored::rule_files;
+pub(crate) use self::rules::Tracked;
 pub(super) use self::scan::{
-    Additions, Chosen, Earlier, Inherited, LINK_TO, LeftOut, Patterns, RESULTS_MAX, Role, Scan,
-    Unasked, list_project, only_file, scan_data,
+    Additions, Inherited, LINK_TO, LeftOut, Patterns, Role, Scan, Unasked, list_project, only_file,
+    scan_data,
 };
-pub(super) use self::sources::{Sources, is_summary};
+pub(crate) use self::scan::{Chosen, Earlier, RESULTS_MAX};
+pub(super) use self::sources::Sources;
+pub(crate) use self::sources::is_summary;
 use super::job::JobOptions;
 use crate::client::Error;
 use crate::client::progress::Progress;
@@ -52,7 +55,7 @@ pub(crate) struct Project {
     /// The topmost folder: that of the git repository, else the current one.
     pub(crate) root: PathBuf,
     /// Where the command starts, relative to `root`.
-    pub(super) folder: PathBuf,
+    pub(crate) folder: PathBuf,
 }
 
 impl Project {

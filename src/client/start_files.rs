@@ -24,7 +24,7 @@ use crate::model::time::WallTime;
 
 /// The sources of a job's files, which do not contradict each other.
 #[derive(Debug)]
-pub(super) struct StartFiles {
+pub(crate) struct StartFiles {
     named: Named,
     /// The files in the job's own `--out` paths.
     earlier: Option<Earlier>,
@@ -67,7 +67,7 @@ impl Named {
 
 /// A path of the project that a job should share.
 #[derive(Clone, Debug)]
-pub(super) struct Wish {
+pub(crate) struct Wish {
     pub(super) path: String,
     pub(super) is_folder: bool,
     /// Whether `--out-shared` names it.
@@ -210,7 +210,7 @@ impl StartFiles {
         in_data.chain(linked)
     }
 
-    pub(super) const fn project(&self) -> Option<&Project> {
+    pub(crate) const fn project(&self) -> Option<&Project> {
         self.named.project.as_ref()
     }
 
@@ -236,15 +236,15 @@ impl StartFiles {
                 .any(|data| path.starts_with(data.link.as_ref().unwrap_or(&data.at)))
     }
 
-    pub(super) const fn infers_results(&self) -> bool {
+    pub(crate) const fn infers_results(&self) -> bool {
         self.named.infers_results
     }
 
-    pub(super) const fn results(&self) -> Option<&Results> {
+    pub(crate) const fn results(&self) -> Option<&Results> {
         self.named.results.as_ref()
     }
 
-    pub(super) const fn earlier(&self) -> Option<&Earlier> {
+    pub(crate) const fn earlier(&self) -> Option<&Earlier> {
         self.earlier.as_ref()
     }
 
@@ -252,12 +252,12 @@ impl StartFiles {
         self.inherited.as_ref()
     }
 
-    pub(super) fn inherits_from_node(&self, job: &str) -> bool {
+    pub(crate) fn inherits_from_node(&self, job: &str) -> bool {
         self.awaited.contains(job)
     }
 
     /// The paths of `--out-shared`.
-    pub(super) fn shared(&self) -> &[Wish] {
+    pub(crate) fn shared(&self) -> &[Wish] {
         &self.named.shared
     }
 

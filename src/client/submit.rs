@@ -3,14 +3,12 @@
 mod drafting;
 mod interactive;
 mod recording;
-mod resume;
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 pub(crate) use self::drafting::Draft;
-pub(crate) use self::resume::Expected;
-use self::resume::Resumed;
+use super::Error;
 use super::history::{Submission, advice, left_elements};
 use super::inference::Reason;
 use super::job::{Job, JobOptions};
@@ -20,10 +18,8 @@ use super::progress::{Notice, Progress, when_ready};
 use super::project::direct::Startup;
 use super::project::upload::{Sent, Upload};
 use super::project::{self, Project, data, image, packages, revision};
-use super::results::new_files::NewFiles;
 use super::service_data::{left_data, present_version};
 use super::start_files::{Named, Others, StartFiles};
-use super::{Error, index_of, results};
 use crate::api::client::Client;
 use crate::api::{Code, Explained, JobStatus, JobView, Results, Submit};
 use crate::api::{ExpectedEnd, NodeView, SubmitFiles, messages};
@@ -32,6 +28,10 @@ use crate::model::compat::features::Release;
 use crate::model::compat::task::{ResultFiles, TaskOptions};
 use crate::model::image::{RegistryLogin, registry_of};
 use crate::model::text::printable;
+use crate::results::earlier::{Expected, Resumed};
+use crate::results::index::IndexedJob;
+use crate::results::indexes::index_of;
+use crate::results::wanted;
 use crate::slurm::limits::own_umask;
 use crate::spawn;
 
@@ -49,8 +49,6 @@ pub(crate) struct Ready {
     pub(crate) submit: Submit,
     /// What the user gets back, unless the job is detached: then its request says that.
     pub(crate) results: Option<Results>,
-    /// The same for a job without results.
-    pub(crate) new_files: Option<NewFiles>,
     /// The git repository that the project is.
     pub(crate) repository: Option<PathBuf>,
     /// Locks that keep its shared paths on their node until the daemon knows the job.
@@ -143,7 +141,7 @@ impl Sender<'_> {
     /// Tells the user which results a job will not find, or not bring back.
     fn tell_lost_results(&self, job: &Job, has_project: bool) {
         let options = &job.options;
-        results::tell_unseen(options, has_project, self.progress);
+        wanted::tell_unseen(options, has_project, self.progress);
         if options.preemptible
             && job.details.service.is_none()
             && options.chdir.is_none()
@@ -241,9 +239,9 @@ impl Sender<'_> {
     pub(crate) async fn send_files(&self, draft: Draft) -> Result<Ready, Error> {
         let Draft { mut submit, options, start, others, mut scan, mut submission, .. } = draft;
         let command = &options.command;
-        let (project, data, mut results) =
-            (start.project(), start.data(), start.results().cloned());
-        let resumed = Box::pin(Resumed::find(&start, *self)).await?;
+        let (project, data, results) = (start.project(), start.data(), start.results().cloned());
+        let resumed =
+            Box::pin(Resumed::find(&start, self.client, self.progress, self.quiet)).await?;
         if project.is_some_and(|project| index_of(&project.root).version() != draft.index_version) {
             // Results have arrived since the project was listed.
             scan = None;
@@ -268,9 +266,9 @@ impl Sender<'_> {
         if let Some((submission, project)) = submission.as_mut().zip(project) {
             submission.rule_files = project::rule_files(&project.root, &sent.manifest);
         }
-        if let Some((results, earlier)) = results.as_mut().zip(start.earlier()) {
+        if let Some((results, earlier)) = results.as_ref().zip(start.earlier()) {
             let chosen = project.map(|_| &sent.results);
-            results::note_earlier(results, earlier, chosen, upload);
+            wanted::tell_earlier(results, earlier, chosen, self.progress, self.quiet);
         }
         let mut packages = draft.list;
         if let Some(project) = project {
@@ -302,10 +300,25 @@ impl Sender<'_> {
             let planner = Planner { upload, project, others, is_fresh: options.fresh };
             held = Box::pin(planner.finish(&mut submit, results.as_ref(), &sent.manifest)).await?;
         }
-        let expected = resumed.finish(&mut submit, results.as_ref(), &sent)?;
-        let results = results.and_then(|results| add_results(&mut submit, results));
-        let new_files = if draft.brings_new_files { project } else { None };
-        let new_files = new_files.and_then(|project| add_new_files(&mut submit, project));
+        let new_files = project.filter(|_| draft.brings_new_files);
+        let new_files = new_files.and_then(|project| new_files_of(&mut submit, project));
+        let expected = match (&results, &new_files) {
+            (Some(results), _) => {
+                Some(resumed.finish(&mut submit, results, &sent, self.client).await?)
+            }
+            (None, Some(files)) => {
+                let job = IndexedJob { follows: draft.follows, ..IndexedJob::default() };
+                Some(Expected::new(files, job, &mut submit))
+            }
+            (None, None) => None,
+        };
+        if submit.detached && expected.is_some() {
+            submit.details.umask = Some(own_umask()).filter(|mask| *mask != 0o022);
+        }
+        if let Some(results) = &results {
+            add_results(&mut submit, results);
+        }
+        let results = results.or(new_files).filter(|_| !submit.detached);
         let repository =
             project.map(|it| it.root.clone()).filter(|root| root.join(".git").exists());
         if submit.files.is_none() {
@@ -318,7 +331,6 @@ impl Sender<'_> {
         Ok(Ready {
             submit,
             results,
-            new_files,
             repository,
             held,
             submission,
@@ -385,35 +397,27 @@ fn needs_files_once(submit: &Submit) -> bool {
     !submit.detached && submit.nodes.is_none_or(|nodes| nodes == 1) && !waits && !may_restart
 }
 
-/// Names the results in a submission. Returns them unless the daemon will get them.
-fn add_results(submit: &mut Submit, results: Results) -> Option<Results> {
-    if !submit.detached {
+/// Names the results in a submission.
+fn add_results(submit: &mut Submit, results: &Results) {
+    if submit.detached {
+        submit.results = Some(Results { has_project: submit.files.is_some(), ..results.clone() });
+    } else {
         let named = Some(ResultFiles::Named(results.wanted.clone()));
         submit.add_options(&TaskOptions { results: named, ..TaskOptions::default() });
-        return Some(results);
     }
-    submit.details.umask = Some(own_umask()).filter(|mask| *mask != 0o022);
-    submit.results = Some(Results { has_project: submit.files.is_some(), ..results });
-    None
 }
 
-/// The same for the new files of a job without results.
-fn add_new_files(submit: &mut Submit, project: &Project) -> Option<NewFiles> {
+/// What a job without `--out` brings. The daemon of a detached job is told.
+fn new_files_of(submit: &mut Submit, project: &Project) -> Option<Results> {
     // Without files, the tasks of a job have folders of their own, with files of gpuvine in them.
     if submit.files.is_none() && (submit.array.is_some() || submit.nodes.is_some()) {
         return None;
     }
-    let index = index_of(&project.root);
-    if !submit.detached {
-        let folder =
-            if submit.files.is_some() { project.folder.as_os_str().as_bytes() } else { b"" };
-        let results = Results::of_new_files(project.root.clone(), folder);
-        return Some(NewFiles { results, index: Some(index) });
+    if submit.detached {
+        submit.details.new_files_root = Some(project.root.to_str()?.into());
     }
-    submit.details.umask = Some(own_umask()).filter(|mask| *mask != 0o022);
-    submit.details.result_index = index.path().to_str().map(Box::from);
-    submit.details.new_files_root = project.root.to_str().map(Box::from);
-    None
+    let folder = if submit.files.is_some() { project.folder.as_os_str().as_bytes() } else { b"" };
+    Some(Results::of_new_files(project.root.clone(), folder))
 }
 
 /// Replaces the names of the jobs that have to end first by their ids.

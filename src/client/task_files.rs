@@ -38,7 +38,7 @@ const SMALL_FILES_EVERY: Duration = Duration::from_secs(15);
 pub(crate) type LeftOut = Vec<(ByteBuf, String)>;
 
 /// Why a node that answers does not give its files.
-pub(super) struct Refused(pub(super) String);
+pub(crate) struct Refused(pub(crate) String);
 
 /// The files in the folder of one job.
 #[derive(Debug)]
@@ -111,7 +111,7 @@ impl<'a> TaskFiles<'a> {
     }
 
     /// The first paths that the job has written beside its results. It asks only once.
-    pub(super) async fn written(&self) -> Option<Vec<ByteBuf>> {
+    pub(crate) async fn written(&self) -> Option<Vec<ByteBuf>> {
         let mut ends = self.connect().await.ok()?;
         ends.1.message(&ToFolder::Written).await.ok()?;
         match ends.0.message().await.ok()? {
@@ -166,7 +166,7 @@ impl<'a> TaskFiles<'a> {
 
     /// Like [`Self::get`], for a running job. Its metrics keep arriving while a checkpoint takes
     /// long, and a checkpoint that the job has replaced meanwhile is given up.
-    pub(super) async fn get_latest(
+    pub(crate) async fn get_latest(
         &self,
         wanted: &Wanted,
         to: &Destination,
@@ -205,7 +205,7 @@ impl<'a> TaskFiles<'a> {
     }
 
     /// Lists what [`Self::get`] would get.
-    pub(super) async fn listing(&self, wanted: &Wanted) -> Result<Result<Listing, Refused>, Error> {
+    pub(crate) async fn listing(&self, wanted: &Wanted) -> Result<Result<Listing, Refused>, Error> {
         let list = async |ends: &mut Ends| {
             ends.1.message(&ToFolder::Get(wanted.clone())).await?;
             match Listing::receive(ends, &self.disk).await {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use serde_bytes::ByteBuf;
 
-use super::checkpoint::{folder_of, is_shard};
+use super::checkpoint::{folder_of, is_state};
 use super::collect::may_be_needed;
 use super::store::Store;
 use super::whole::Interrupted;
@@ -35,9 +35,9 @@ impl Latest<'_> {
             new < old && self.manifest.growing.binary_search(&entry.path).is_ok()
                 || interrupted.has_cut(entry, old)
         };
-        // Beside a cut shard, the other files would be those of another step.
+        // Beside a cut model or shard, the other files would be those of another step.
         let worse =
-            self.manifest.entries.iter().filter(|entry| is_shard(&entry.path) && is_worse(entry));
+            self.manifest.entries.iter().filter(|entry| is_state(&entry.path) && is_worse(entry));
         let cut: BTreeSet<_> = worse.filter_map(|entry| folder_of(&entry.path)).collect();
         let (worse, new): (Vec<&Entry>, Vec<&Entry>) =
             self.manifest.entries.iter().partition(|entry| {

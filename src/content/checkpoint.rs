@@ -16,6 +16,8 @@ const STEP_WORDS: [&str; 9] =
 
 const SHARD_WORDS: [&[u8]; 4] = [b"distcp", b"rank", b"rng", b"shard"];
 
+const STATE_WORDS: &str = "checkpoint ckpt last model opt optim optimizer state states weights";
+
 /// The folder of the checkpoint to which a file belongs. Logs belong to none.
 pub(crate) fn folder_of(file: &[u8]) -> Option<&[u8]> {
     let parent = split(file).0;
@@ -59,6 +61,19 @@ pub(super) fn is_pointer(file: &[u8]) -> bool {
 /// Whether a name says that it is the part of one process, as `shard-0.pt` does.
 pub(super) fn is_shard(path: &[u8]) -> bool {
     is_numbered(path) && words(path).any(|word| SHARD_WORDS.contains(&word))
+}
+
+/// Whether a name is that of a saved model, optimizer or shard. Such a file is of no use beside
+/// the files of another save.
+pub(crate) fn is_state(file: &[u8]) -> bool {
+    let has_word = words(file).any(|word| kinds::is_among(word, STATE_WORDS));
+    folder_of(file).is_some()
+        && !kinds::is_code(file)
+        && (kinds::is_weights(file) || is_shard(file) || has_word && !is_picture_or_text(file))
+}
+
+fn is_picture_or_text(file: &[u8]) -> bool {
+    kinds::is_among(kinds::extension(file), "gif html jpeg jpg json md pdf png svg yaml yml")
 }
 
 /// A path without its digits. It is the same for all steps and for all shards.

@@ -6,8 +6,9 @@
 
 mod backup;
 mod read;
+mod together;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
@@ -200,6 +201,17 @@ impl Source {
 
     fn was_given(&self, path: &[u8]) -> bool {
         self.changes.as_ref().is_some_and(|(changes, above)| changes.was_given(&join(above, path)))
+    }
+
+    /// Tells whether the task was given a file, or has served it before. Blocks.
+    fn was_whole(&self) -> impl Fn(&[u8]) -> bool {
+        let served = self.changes.as_ref().map(|(changes, above)| (changes.served(), above));
+        move |path| {
+            let is_served = |(served, above): &(BTreeSet<ByteBuf>, &Vec<u8>)| {
+                served.contains(&ByteBuf::from(join(above, path)))
+            };
+            self.was_given(path) || served.as_ref().is_some_and(is_served)
+        }
     }
 
     /// Whether a path is a link to a file that the task has written.

@@ -14,6 +14,7 @@ use rustix::fs::{AtFlags, CWD, statat, utimensat};
 use tokio::sync::oneshot;
 
 use super::carried::without_orphans;
+use super::checkpoint::is_state;
 use super::clones::clone;
 use super::hash_start;
 use super::inherit::Inherited;
@@ -21,10 +22,12 @@ use super::map_parallel;
 use super::store::{Folders, Store};
 use crate::best_effort;
 use crate::clock;
+use crate::fs::kinds::is_weights;
 use crate::fs::space::Space;
 use crate::fs::stamp::SECOND;
 use crate::fs::stamp::{FileTime, Stamp, file_time, timestamps};
 use crate::model::files::{Entry, FileHash, JobFiles, Kind, Manifest, split};
+use crate::model::order::Order as _;
 use crate::model::time::Duration;
 use crate::runtime::{
     Account, Copied, Copies, FOLDER, Given, NO_FILE, Project, Spare, SpareSet, modified,
@@ -141,12 +144,15 @@ impl Folders {
         give(to, owner)?;
         let is_carried = |path: &[u8]| carried.is_some_and(|carried| carried.find(path).is_some());
         let copied = copied(all);
-        let made = self.copy_into(all, &copied, to, owner).map_err(|error| match error {
+        let mut made = self.copy_into(all, &copied, to, owner).map_err(|error| match error {
             CopyError::Missing { path, .. } => {
                 CopyError::Missing { is_carried: is_carried(path.as_bytes()), path }
             }
             error => error,
         })?;
+        if owner.has_results || all.entries.iter().any(|entry| is_weights(&entry.path)) {
+            order_change_times(all, &mut made, to)?;
+        }
         let given = all.entries.iter().zip(&made).map(|(entry, made)| match entry.kind {
             Kind::Folder => Given::Folder,
             _ if is_carried(&entry.path) => Given::Carried,
@@ -360,6 +366,34 @@ pub(super) fn set_folder_times(manifest: &Manifest, top: &Path) -> io::Result<()
     Ok(())
 }
 
+/// Gives the folders and the saved models the order of change times that their modification times
+/// have. Scripts find their latest checkpoint with `os.path.getctime`.
+fn order_change_times(manifest: &Manifest, made: &mut [Made], top: &Path) -> io::Result<()> {
+    let mut siblings = BTreeMap::<_, Vec<usize>>::new();
+    for (index, Entry { path, kind, modified }) in manifest.entries.iter().enumerate() {
+        if modified.is_some() && (*kind == Kind::Folder || is_state(path)) {
+            siblings.entry(split(path).0).or_default().push(index);
+        }
+    }
+    siblings.retain(|_, indexes| indexes.len() > 1);
+    for indexes in siblings.values_mut() {
+        indexes.order_by_key(|index| manifest.entries[*index].modified);
+    }
+
+    let mut touch = |index: &usize| {
+        let Entry { path, modified, .. } = &manifest.entries[*index];
+        let at = top.join(OsStr::from_bytes(path));
+        utimensat(CWD, &at, &timestamps(modified.unwrap_or(0)), AtFlags::SYMLINK_NOFOLLOW)?;
+        made[*index].changed = Stamp::from(&rustix::fs::lstat(&at)?).changed_at();
+        io::Result::Ok(made[*index].changed)
+    };
+    let older = siblings.values().flat_map(|indexes| &indexes[..indexes.len() - 1]);
+    if let Some(last) = older.map(&mut touch).collect::<io::Result<Vec<_>>>()?.into_iter().max() {
+        wait_for_tick(top, last);
+    }
+    siblings.values().filter_map(|indexes| indexes.last()).try_for_each(|it| touch(it).map(drop))
+}
+
 /// Waits until the clock of a folder's file system is past this time. Before that, `cp -p` could
 /// replace a copy by another one with the same modification time without a trace.
 fn wait_for_tick(folder: &Path, time: FileTime) {
@@ -429,6 +463,8 @@ pub(crate) struct CopyOwner {
     pub(crate) spare: Option<PathBuf>,
     /// The files that come from earlier jobs.
     pub(crate) inherited: Arc<Inherited>,
+    /// Whether the job has an `--out`, and so may resume from the files.
+    pub(crate) has_results: bool,
 }
 
 /// Gives a new file, link or folder to the account of a task.

@@ -4,7 +4,6 @@
 //! Files appear when they are complete. Only links of the user are followed, so the other end
 //! cannot choose a place outside of the folder.
 
-mod admission;
 mod aliases;
 mod append;
 mod comparison;
@@ -14,7 +13,9 @@ mod guard;
 mod links;
 mod own;
 mod permissions;
+mod sorting;
 mod staging;
+mod stand_in;
 mod sweep;
 mod transfer;
 
@@ -32,11 +33,10 @@ use rustix::fs::{
 use serde_bytes::ByteBuf;
 use tokio::sync::watch;
 
-pub(crate) use self::admission::{Admission, Withheld};
 use self::aliases::Aliases;
 pub(crate) use self::comparison::Difference;
+pub(crate) use self::guard::Guard;
 use self::guard::content_of;
-pub(crate) use self::guard::{Guard, Kept};
 use self::own::Own;
 use self::staging::Staging;
 use super::Appendix;
@@ -50,6 +50,8 @@ use crate::fs::space::Space;
 use crate::fs::stamp::{Stamp, new_name, timestamps};
 use crate::model::files::{Entry, FileHash, Kind, Manifest, join, split};
 use crate::model::text::printable_bytes;
+use crate::results::rule::Conflict;
+use crate::results::scope::Left;
 
 /// How many of the files that were written beside others are named.
 const BESIDE_MAX: usize = 10;
@@ -70,6 +72,8 @@ pub(crate) struct Destination {
     wanted: Option<Weak<()>>,
     /// Set during a transfer from a job that has not succeeded, or not yet.
     interrupted: Option<Interrupted>,
+    /// The entries of the present transfer that its scope does not let through.
+    left_on_node: Arc<Left>,
     /// The entries that one pass of a transfer leaves to the next pass.
     postponed: Arc<BTreeSet<ByteBuf>>,
     /// Set during a pass.
@@ -86,12 +90,15 @@ struct State {
     /// The files that were written here with a guard, and where that is stored.
     own: BTreeMap<Vec<u8>, Own>,
     journal: Option<File>,
-    /// The files of the last transfer.
+    /// The files of the last transfer, and those of them that it has left on their node.
     latest: Arc<Manifest>,
+    left_on_node: Arc<Left>,
     /// How many files of the user were deleted.
     deleted: usize,
     /// The files that were not replaced, and why.
-    kept: BTreeMap<Vec<u8>, Kept>,
+    kept: BTreeMap<Vec<u8>, Conflict>,
+    /// The new names of the earlier results that have made room.
+    set_aside: Vec<Vec<u8>>,
     /// Links that were not created, and why.
     refused: BTreeMap<Vec<u8>, &'static str>,
     /// The folders without files that an earlier delivery has not completed.
@@ -106,7 +113,7 @@ struct State {
     /// The folders of the transfer that are private if they are created, by their paths here.
     private_folders: PrivateFolders,
     appendix: Appendix,
-    /// See [`Destination::note_cut_shards`].
+    /// See [`Destination::note_cut_checkpoints`].
     cut: BTreeSet<Vec<u8>>,
     /// The large files that a transfer is bringing, as far as the job still has them.
     coming: Option<Vec<Entry>>,
@@ -116,10 +123,6 @@ struct State {
     hashed: HashMap<Vec<u8>, (Stamp, Option<FileHash>)>,
     /// A database that a program here has kept from being written.
     busy: Option<Vec<u8>>,
-    /// The Python environments among the files of the transfer.
-    environments: BTreeSet<Vec<u8>>,
-    /// The topmost paths of the transfer that may not arrive.
-    withheld: BTreeSet<(Withheld, Vec<u8>)>,
 }
 
 /// What has arrived.
@@ -132,7 +135,9 @@ pub(crate) struct Receipt {
     /// How many files of a shared path come later, because a job is writing them.
     pub(crate) open: usize,
     /// The first files that were written beside others, and why those were kept.
-    pub(crate) beside: Vec<(String, Kept)>,
+    pub(crate) beside: Vec<(String, Conflict)>,
+    /// The new names of the earlier results that have made room.
+    pub(crate) set_aside: Vec<String>,
     /// The first links that were not created, and why.
     pub(crate) refused: Vec<(ByteBuf, String)>,
 }
@@ -147,6 +152,7 @@ impl Destination {
             guard: None,
             wanted: None,
             interrupted: None,
+            left_on_node: Arc::default(),
             postponed: Arc::default(),
             staging: None,
             left: watch::Sender::default(),
@@ -176,12 +182,13 @@ impl Destination {
         let refused = std::mem::take(&mut state.refused).into_iter();
         let refused = refused.chain(state.aliases.take_refused()).take(BESIDE_MAX);
         let deleted = std::mem::take(&mut state.deleted);
+        let set_aside = std::mem::take(&mut state.set_aside);
         let is_beside = |(here, own): &(&Vec<u8>, &Own)| {
             own.path != **here && arrived.contains_key(own.path.as_slice())
         };
         let beside = state.own.iter().filter(is_beside).map(|(here, own)| {
             let why = state.kept.get(own.path.as_slice()).copied();
-            (printable_bytes(here), why.unwrap_or(Kept::Changed))
+            (printable_bytes(here), why.unwrap_or(Conflict::Changed))
         });
         Receipt {
             files: arrived.len(),
@@ -189,13 +196,15 @@ impl Destination {
             deleted,
             open: 0,
             beside: beside.take(BESIDE_MAX).collect(),
+            set_aside: set_aside.iter().map(|path| printable_bytes(path)).collect(),
             refused: refused.map(|(path, why)| (path.into(), why.to_owned())).collect(),
         }
     }
 
-    /// The files of the last transfer.
-    pub(crate) fn latest(&self) -> Arc<Manifest> {
-        Arc::clone(&self.state.lock().latest)
+    /// The files of the last transfer, and those of them that it has left on their node.
+    pub(crate) fn latest(&self) -> (Arc<Manifest>, Arc<Left>) {
+        let state = self.state.lock();
+        (Arc::clone(&state.latest), Arc::clone(&state.left_on_node))
     }
 
     /// Whether a file here has kept a result from its name.
@@ -256,40 +265,64 @@ impl Destination {
 
     /// Gives a new file or link its name and its time. `path` is that of its entry here.
     fn place(&self, folder: &OwnedFd, new: &[u8], path: &[u8], entry: &Entry) -> io::Result<()> {
+        let Some(name) = self.choose_name(folder, new, path, entry)? else { return Ok(()) };
+        renameat(folder, new, folder, name.as_slice())?;
+        self.note_placed(folder, &name, path, entry)
+    }
+
+    /// Does all that comes before a new file or link gets its name. `None` if it needs none, and
+    /// was removed.
+    fn choose_name(
+        &self,
+        folder: &OwnedFd,
+        new: &[u8],
+        path: &[u8],
+        entry: &Entry,
+    ) -> io::Result<Option<Vec<u8>>> {
+        let remove = || Ok(unlinkat(folder, new, AtFlags::empty()).map(|()| None)?);
         if self.is_superseded(path) || self.place_database(folder, new, path, entry)? {
-            return Ok(unlinkat(folder, new, AtFlags::empty())?);
+            return remove();
         }
-        self.set_aside_unasked(folder, path)?;
         let Some(name) = self.free_name(folder, path, entry) else {
             // Another delivery has brought it meanwhile.
-            unlinkat(folder, new, AtFlags::empty())?;
             let size = entry.kind.content().map_or(0, |(_, size)| size);
             self.state.lock().arrived.insert(path.to_vec(), size);
-            return Ok(());
+            return remove();
         };
         if self.is_alias(folder, path) {
-            return Ok(unlinkat(folder, new, AtFlags::empty())?);
+            return remove();
         }
+
+        self.make_room(folder, &join(split(path).0, &name), entry)?;
         set_time(folder, new, entry);
-        renameat(folder, new, folder, name.as_slice())?;
+        Ok(Some(name))
+    }
+
+    fn note_placed(
+        &self,
+        folder: &OwnedFd,
+        name: &[u8],
+        path: &[u8],
+        entry: &Entry,
+    ) -> io::Result<()> {
         tracing::debug!(
-            path = ?String::from_utf8_lossy(&join(split(path).0, &name)),
+            path = ?String::from_utf8_lossy(&join(split(path).0, name)),
             "wrote a downloaded file: no local edit was in its place"
         );
         self.note_inode(folder, path);
-        self.note(folder, &name, path, &entry.kind)
+        self.note(folder, name, path, &entry.kind)
     }
 
     /// Remembers that the entry with this path has arrived, under this name in its folder.
     fn note(&self, folder: &OwnedFd, name: &[u8], path: &[u8], kind: &Kind) -> io::Result<()> {
-        let mut state = self.state.lock();
         if let Some(Guard { attempt, .. }) = self.guard {
             let stamp = Stamp::from(&statat(folder, name, AtFlags::SYMLINK_NOFOLLOW)?).version();
             let own = Own { path: path.to_vec().into(), stamp, kind: kind.clone(), attempt };
-            state.set_own(&join(split(path).0, name), Some(own));
+            self.state.lock().set_own(&join(split(path).0, name), Some(own));
             self.set_common(&join(split(path).0, name), content_of(kind), Some(stamp));
         }
-        state.arrived.insert(path.to_vec(), kind.content().map_or(0, |(_, size)| size));
+        let size = kind.content().map_or(0, |(_, size)| size);
+        self.state.lock().arrived.insert(path.to_vec(), size);
         Ok(())
     }
 }
@@ -327,7 +360,8 @@ impl Target for Destination {
                     continue;
                 }
                 // `append_all` could not extend it, so the job is writing it anew.
-                if is_growing && free.is_some_and(|name| exists(&folder, &name)) {
+                if is_growing && free.is_some_and(|name| self.replaces(&join(above, &name), entry))
+                {
                     continue;
                 }
             }
@@ -358,12 +392,10 @@ impl Target for Destination {
     }
 
     fn keep(&mut self, entry: &Entry, file: File, new: Self::New) -> io::Result<()> {
-        // Otherwise a loss of power could leave an empty file in the place of a good one.
-        let flushed = if exists(&new.0, split(&new.2).1) { file.sync_data() } else { Ok(()) };
         // Closing writes the file on NFS. Its lock has to last until it has its name.
         let _locked = file.try_clone();
         drop(file);
-        let placed = flushed.and_then(|()| self.stage(&new.0, &new.1, &new.2, entry));
+        let placed = self.stage(&new.0, &new.1, &new.2, entry);
         placed.map_err(|error| {
             let explained = explain(&new.2, &error);
             self.discard(new);

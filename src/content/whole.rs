@@ -39,7 +39,7 @@ const COPIED_MAX: u64 = 128 * 1024 * 1024;
 pub(super) const UNFLUSHED_SECS: i64 = 120;
 
 /// A folder for one checkpoint is filled within so many seconds.
-const FILLED_WITHIN_SECS: i64 = 600;
+pub(super) const FILLED_WITHIN_SECS: i64 = 600;
 
 /// A file that has lost more bytes than this is cut. Checkpoints of one model differ by less.
 const SHRINKS_BY_MAX: u64 = 1024;

@@ -6,7 +6,6 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use rustix::fs::{
     AtFlags, FileType, Mode, OFlags, Stat, Timespec, Timestamps, UTIME_OMIT, fchmod, fstat, openat,
@@ -100,12 +99,6 @@ pub(crate) fn new_name(whose: &str) -> Vec<u8> {
     [UNFINISHED, format!("{whose}-{}-{next}", std::process::id()).as_bytes()].concat()
 }
 
-/// Whether this is a device, a pipe or a socket.
-pub(crate) fn is_special(about: &Stat) -> bool {
-    let kind = FileType::from_raw_mode(about.st_mode);
-    !matches!(kind, FileType::RegularFile | FileType::Directory | FileType::Symlink)
-}
-
 pub(crate) fn is_folder(about: &Stat) -> bool {
     FileType::from_raw_mode(about.st_mode).is_dir()
 }
@@ -120,13 +113,6 @@ pub(crate) fn file_time(folder: &OwnedFd) -> io::Result<FileTime> {
     let about = about.and_then(|()| fstat(&file));
     unlinkat(folder, name.as_slice(), AtFlags::empty())?;
     Ok(Stamp::from(&about?).changed_at())
-}
-
-/// A time that is earlier than any that a file has got in the `period` before `time`.
-pub(crate) fn before(time: FileTime, period: Duration) -> FileTime {
-    let tick = if time.1 == 0 { RECENT_NANOS_COARSE } else { RECENT_NANOS };
-    let nanos = i128::from(time.0) * NANOS + i128::from(time.1);
-    split(nanos - period.as_nanos().cast_signed() - tick)
 }
 
 const fn split(nanos: i128) -> FileTime {

@@ -9,6 +9,7 @@ pub(super) mod changes;
 pub(super) mod commits;
 pub(super) mod copies;
 pub(super) mod data;
+pub(crate) mod data_layers;
 pub(super) mod deletions;
 pub(super) mod growth;
 pub(super) mod keeping;

@@ -1,6 +1,6 @@
 //! A command works without options: gpuvine finds its inputs, its results and its GPUs.
 
-mod outside;
+pub(crate) mod outside;
 pub(crate) mod question;
 
 use std::fs;
@@ -36,7 +36,7 @@ async fn new_files_come_home_and_nothing_else_changes() {
 
     let (_, told) = succeeds(laptop, &root, "run -G0 --node alpha sh train.sh attached").await;
     assert!(told.contains("received 1 file, 9 B: runs/"), "{told}");
-    assert!(told.contains("left on the node: notes (you have another version)"), "{told}");
+    assert!(told.contains("left on the node: notes (would replace your files)"), "{told}");
     let (job, _) = succeeds(laptop, &root, "submit -G0 --node alpha sh train.sh detached").await;
     succeeds(laptop, &root, &format!("wait {}", job.trim())).await;
     succeeds(laptop, &root, "run -G0 --node alpha --no-auto sh train.sh off").await;
@@ -63,7 +63,7 @@ async fn without_a_yes_a_job_starts_without_the_new_files_of_the_job_before_it()
     assert!(told.contains("the job runs without logs/1, out/last.pt; to add"), "{told}");
     let told = text(&gpuvine(alpha, &root, &["run", "-G0", "sh", "look.sh"]).await.stderr);
     assert!(told.contains("was not sent (a result of an earlier job)"), "{told}");
-    assert_eq!(succeeds(alpha, &root, "run -G0 --auto sh look.sh").await.0, "1\n");
+    assert_eq!(succeeds(alpha, &root, "run -G0 --auto sh look.sh").await.0, "2\n");
     succeeds(alpha, &root, "pull second").await;
     assert_eq!(succeeds(alpha, &root, "run -G0 sh look.sh").await.0, "2\n");
     mesh.stop().await.unwrap();
@@ -98,7 +98,7 @@ async fn new_files_above_the_limit_stay_on_the_node_and_the_job_succeeds() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let root = project(&mesh, &[("train.sh", "truncate -s 3G huge.pt")]);
     let (_, told) = succeeds(&mesh.nodes[0], &root, "run -G0 sh train.sh").await;
-    assert!(told.contains("not downloaded: without --out, the limits are 2"), "{told}");
+    assert!(told.contains("huge.pt (without --out, the limits are 2"), "{told}");
     assert!(told.contains("gpuvine pull") && !root.join("huge.pt").exists(), "{told}");
     mesh.stop().await.unwrap();
 }

@@ -1,5 +1,9 @@
 //! The files that a job creates come back to its user.
 
+mod account;
+mod next_job;
+mod rule;
+
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};

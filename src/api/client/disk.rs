@@ -40,10 +40,8 @@ impl Client {
 
     /// The same for the results or the `output` of a whole job, if it has ended.
     pub(crate) async fn confirm_job(&self, job: &JobView, output: bool) {
-        let has_one_node = job.earlier.is_empty() && job.gang.is_none() && job.array.is_none();
-        let node = job.node.clone().filter(|_| has_one_node);
-        if job.state.is_ended() && job.batch.is_none() && (node.is_some() || !has_one_node) {
-            self.confirm(&Delivered { ids: vec![job.id.clone()], node, output, all: false }).await;
+        if let Some(delivered) = Delivered::of(job) {
+            self.confirm(&Delivered { output, ..delivered }).await;
         }
     }
 

@@ -15,11 +15,12 @@ use crate::client::job::Job;
 use crate::client::job::output::OutputOptions;
 use crate::client::pipeline::arrival::Returning;
 use crate::client::project::revision;
-use crate::client::results::Arriving;
-use crate::client::results::unnamed::tell_left_files;
-use crate::client::submit::{Expected, Ready, Sender};
+use crate::client::submit::{Ready, Sender};
 use crate::model::compat::task::TaskOptions;
 use crate::model::text::printable_bytes;
+use crate::results::download::Download;
+use crate::results::scope::Scope;
+use crate::results::unnamed::tell_left_files;
 use crate::signals::Signals;
 
 /// What a user wants who watches a job.
@@ -81,14 +82,18 @@ impl Attached {
         client: &Client,
         printer: &Printer,
     ) -> Result<Exit, Failure> {
-        let Ready { mut submit, results, new_files, repository, held, submission, .. } = ready;
+        let Ready { mut submit, results, repository, held, submission, .. } = ready;
         let Ready { startup, expected, .. } = ready;
         let Self { files, ports, edits, quiet, has_labels, rejection_hint } = self;
-        // The supervisor's message saves a request. But it does not belong into a file, several
-        // nodes would repeat it, and it would name the results, too.
-        let asks_node = !quiet && (files.is_some() || submit.nodes.is_some() || results.is_some());
-        let asks_node = asks_node && new_files.is_none();
-        let tells_written = !quiet && !asks_node && new_files.is_none();
+        // A download of the whole project names all that it leaves. Otherwise the supervisor's
+        // message saves a request. But that message does not belong into a file, several nodes
+        // would repeat it, and it would name the results, too.
+        let scope = expected.as_ref().map(|expected| expected.job.scope());
+        let asks_node = match scope {
+            Some(scope) => scope == Scope::Named,
+            None => !quiet && (files.is_some() || submit.nodes.is_some()),
+        };
+        let tells_written = !quiet && !asks_node && scope.is_none();
         submit.add_options(&TaskOptions { tells_written, ..TaskOptions::default() });
         let files = OutputFiles::new(files, false);
         let (folder, signals) = (globals.own_folder(client)?, Signals::new()?);
@@ -97,17 +102,17 @@ impl Attached {
         session.rejection_hint = rejection_hint;
         session.submission = submission;
         session.startup = startup;
-        let index = expected.as_ref().map(|expected| expected.index.clone());
-        let is_inferred = expected.as_ref().is_some_and(Expected::is_inferred);
-        session.expected = expected;
-        session.new_files = new_files;
-        let results = results.map(|results| Arriving::new(results, index)).transpose()?;
-        let pipeline = *submit.details.pipeline.clone().unwrap_or_default();
-        let results = results.map(|own| Returning {
-            own: own.inferred(is_inferred),
-            pipeline,
-            held: held.into(),
+        let mut pipeline = *submit.details.pipeline.clone().unwrap_or_default();
+        if scope == Some(Scope::Plain) {
+            // Such a job waits for no other download.
+            pipeline = Default::default();
+        }
+        let download = results.zip(expected.as_ref()).map(|(results, expected)| {
+            Download::new(results, *expected.job.clone(), Some(expected.index.clone()))
         });
+        let results =
+            download.transpose()?.map(|own| Returning { own, pipeline, held: held.into() });
+        session.expected = expected;
         let running = session.running();
         let revision = repository.map(|root| revision::keep(root, client.clone(), running.clone()));
         let revision = revision.map(crate::spawn::task);

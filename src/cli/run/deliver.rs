@@ -13,18 +13,17 @@ use rustix::fs::Mode;
 
 use super::output_files::follower;
 use crate::api::client::Client;
-use crate::api::{Code, DeliveryState, JobStatus, JobView};
+use crate::api::{Code, DeliveryState, JobView};
 use crate::cli::args::Globals;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Printer;
 use crate::client::job::output::OutputOptions;
 use crate::client::pipeline::arrival::shared_paths;
 use crate::client::progress::Notice;
-use crate::client::results::new_files::NewFiles;
-use crate::client::results::{Arriving, Received, elements};
-use crate::content::index::ResultIndex;
 use crate::model::pipeline::Pipeline;
 use crate::model::results::Delivery;
+use crate::results::download::{Download, Received};
+use crate::results::index::{IndexedJob, ResultIndex};
 
 /// The exit code if files were left out.
 const PARTIAL: u8 = 4;
@@ -167,10 +166,17 @@ async fn deliver(
         return Ok(End::NotYet);
     }
     let index = args.index.clone().map(ResultIndex::at);
+    let indexed = index.as_ref().and_then(|index| index.job(&job.id)).unwrap_or_default();
+    let indexed = IndexedJob { id: job.id.clone(), is_inferred: args.inferred, ..indexed };
+    let download = || Download::new(results.clone(), indexed.clone(), index.clone());
+    let mut notice = Notice::new(printer, true);
     if results.are_new_files() {
-        return new_files(&NewFiles { results: results.clone(), index }, &job, &home, printer)
-            .await;
+        return match download() {
+            Ok(download) => new_files(&download, &job, &home, &mut notice).await,
+            Err(gone) => Ok(End::Gone(gone.error.message)),
+        };
     }
+
     let pipeline = args.pipeline.clone().unwrap_or_default();
     let shared = Box::pin(shared_paths(&pipeline, &job, client)).await;
     if job.node.is_none() && job.array.is_none() {
@@ -190,45 +196,40 @@ async fn deliver(
         // Another wait for that node would hold up the results of the user's other jobs.
         return Err(Code::NoResults.error(why).into());
     }
-    let arriving = Arriving::new(results.clone(), index)?.inferred(args.inferred);
-    let mut notice = Notice::new(printer, true);
-    let array = job.array.as_ref().and_then(|it| it.spec.parse().ok());
-    let own = if let Some(array) = array {
-        elements::receive((&job, &array), &arriving, journal, &home, &mut notice).await?
-    } else {
-        journal.map_or(Ok(()), |journal| arriving.continue_with(journal))?;
-        if args.early {
-            return Ok(arriving.fetch(&job, &home).await.map(|_| End::NotYet)?);
-        }
-        match arriving.receive(&job, &home, &mut notice).await {
-            Err(gone) if gone.error.is(Code::NoFiles) => return Ok(End::Gone(gone.error.message)),
-            received => received?,
-        }
-    };
+
+    let download = download()?;
     if args.early {
+        download.meanwhile(&job, journal, &home, &mut notice).await?;
         return Ok(End::NotYet);
     }
-    arriving.sync()?;
-    let Received { summary, notes, is_all, .. } = arriving.with_shared(own, shared?);
-    if is_all {
-        client.confirm_job(&job, false).await;
+    let mut received = match download.finish(&job, journal, &home, &mut notice).await {
+        Err(gone) if gone.error.is(Code::NoFiles) => return Ok(End::Gone(gone.error.message)),
+        received => received?,
+    };
+    if let Some(shared) = shared? {
+        received.add(Received { has_some: true, ..shared });
     }
-    let all: Vec<String> =
-        [format!("{summary} in {}", results.root.display())].into_iter().chain(notes).collect();
-    Ok(End::Arrived(all.join("; "), is_all))
+    let summary =
+        download.summary(&received).map(|it| format!("{it} in {}", results.root.display()));
+    let lines: Vec<String> = summary.into_iter().chain(received.warnings(&job.id)).collect();
+    Ok(End::Arrived(lines.join("; "), received.is_all))
 }
 
+/// The same for a job without `--out`. No exit code depends on its files.
 async fn new_files(
-    files: &NewFiles,
+    download: &Download,
     job: &JobView,
     home: &Client,
-    printer: &Printer,
+    notice: &mut Notice<'_>,
 ) -> Result<End, Failure> {
-    if job.state != JobStatus::Lost && home.is_any_node_away(job).await {
+    if home.is_any_node_away(job).await {
         return Err(Code::NoResults.error("its new files wait on a node that is off").into());
     }
-    match Box::pin(files.receive(job, home, &mut Notice::new(printer, true))).await {
-        Ok(lines) => Ok(End::Arrived(lines.join("; "), true)),
+    match Box::pin(download.finish(job, None, home, notice)).await {
+        Ok(received) => {
+            let lines = download.summary(&received).into_iter().chain(received.warnings(&job.id));
+            Ok(End::Arrived(lines.collect::<Vec<_>>().join("; "), true))
+        }
         Err(error) if error.error.is(Code::NoFiles) => Ok(End::Gone(error.error.message)),
         Err(error) => Err(error.into()),
     }

@@ -63,12 +63,22 @@ pub(in crate::cli) fn keys() -> mpsc::Receiver<Bytes> {
     read_all(true)
 }
 
+/// Returns false when nobody takes the input any more. The next keys may then answer a question.
+fn wait_for_keys(send: &mpsc::Sender<Bytes>) -> bool {
+    let input = io::stdin();
+    while poll(&mut [PollFd::new(&input, PollFlags::IN)], None) == Err(rustix::io::Errno::INTR) {}
+    !send.is_closed()
+}
+
 fn read_all(are_keys: bool) -> mpsc::Receiver<Bytes> {
     let (send, receive) = mpsc::channel(PIECES_MAX);
     std::thread::spawn(move || {
         let mut buffer = vec![0; READ_MAX];
         let is_terminal = io::stdin().is_terminal();
         loop {
+            if is_terminal && !wait_for_keys(&send) {
+                return;
+            }
             let bytes = match read(&mut buffer, is_terminal) {
                 Some(bytes) => bytes,
                 // Fails if the terminal is gone.

@@ -16,7 +16,6 @@ use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::watch;
 
 use self::ranks::next_frame;
-use self::results::receive;
 use super::input::{Input, send};
 use super::interrupts::{Interrupts, Request};
 use super::output_files::OutputFiles;
@@ -36,13 +35,13 @@ use crate::client::pipeline::arrival::Returning;
 use crate::client::progress::Notice;
 use crate::client::progress::when_ready;
 use crate::client::project::direct::Startup;
-use crate::client::results::new_files::NewFiles;
-use crate::client::submit::Expected;
 use crate::clock;
 use crate::core::jobs::input::Limits;
 use crate::model::stream::Output;
 use crate::model::text::printable;
 use crate::model::time::{Duration, Instant, earliest};
+use crate::results::earlier::Expected;
+use crate::results::scope::Scope;
 use crate::signals::Signals;
 use crate::spawn;
 
@@ -80,8 +79,6 @@ pub(in crate::cli) struct Session<'a> {
     /// Saved as soon as the id of the job is known.
     pub(super) submission: Option<Box<Submission>>,
     pub(super) expected: Option<Expected>,
-    /// Set if the job has no results, and brings its new files.
-    pub(super) new_files: Option<NewFiles>,
     /// Set if this process sends files directly to the node.
     pub(super) startup: Option<Startup>,
     has_printed_all: bool,
@@ -139,7 +136,6 @@ impl<'a> Session<'a> {
             rejection_hint: None,
             submission: None,
             expected: None,
-            new_files: None,
             startup: None,
             has_printed_all: false,
             interrupts: Interrupts::default(),
@@ -171,6 +167,7 @@ impl<'a> Session<'a> {
         ports: Vec<Ports>,
         results: Option<&Returning>,
     ) -> Result<Exit, Failure> {
+        let is_interactive = submit.terminal || !ports.is_empty();
         (self.has_terminal, self.ports) = (submit.terminal, ports);
         self.time_limit = submit.time_limit.map(|limit| Duration::from_secs(limit.secs));
         let notice = Notice::new(self.printer, self.quiet);
@@ -184,24 +181,16 @@ impl<'a> Session<'a> {
             false => submit.stdin.then(|| self.stdin()),
         };
         let input = Input::new(INPUT, input);
-        let Some(results) = results else {
-            let exit = self.follow(stream, input).await?;
-            self.receive_new_files().await;
-            return Ok(exit);
-        };
+        let Some(results) = results else { return self.follow(stream, input).await };
+
         let client = self.client.clone();
-        let meanwhile = results.get_meanwhile(&client, self.running.subscribe());
+        let mut notice = Notice::new(self.printer, true);
+        let meanwhile = results.get_meanwhile(&client, self.running.subscribe(), &mut notice);
         let exit = tokio::select! {
             exit = self.follow(stream, input) => exit?,
-            () = meanwhile => return Ok(Exit::Failed),
+            () = meanwhile, if results.own.scope() != Scope::Plain => return Ok(Exit::Failed),
         };
-        match self.job.take().filter(|job| job.node.is_some()) {
-            Some(job) => tokio::select! {
-                exit = receive(results, &job, exit, &client, self.printer, self.quiet) => Ok(exit),
-                signal = self.signals.next() => Err(interrupted(signal)),
-            },
-            None => Ok(exit),
-        }
+        self.receive(results, exit, is_interactive).await
     }
 
     /// Follows a detached job, with `tail` from its last lines on. Ctrl-C does not have to cancel

@@ -18,6 +18,7 @@ use crate::api::{JobStatus, messages};
 use crate::cli::jobs;
 use crate::cli::usage::span;
 use crate::clock;
+use crate::results::arrival;
 
 /// The column of the names of facts.
 const NAME: usize = 9;
@@ -103,7 +104,7 @@ fn job_facts(detail: &JobDetail, state: &State) -> Vec<Fact> {
         ("GPU use", detail.usage.clone(), if is_idle { WARNING } else { PLAIN }),
         ("CPU, RAM", if job.state.is_ended() { None } else { machine_use(state) }, PLAIN),
         ("command", job.command.clone(), PLAIN),
-        ("results", messages::results(job), PLAIN),
+        ("results", arrival::describe(job), PLAIN),
     ];
     facts.into_iter().filter_map(|(name, value, style)| Some((name, value?, style))).collect()
 }

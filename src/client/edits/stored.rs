@@ -8,14 +8,15 @@ use super::task::results_of;
 use super::{Synced, Syncer};
 use crate::api::client::Client;
 use crate::api::{Code, JobView};
+use crate::client::Error;
 use crate::client::progress::size;
 use crate::client::project::editable::Editable;
 use crate::client::task_files::TaskFiles;
-use crate::client::{Error, index_of};
 use crate::content::checkpoint::LENT_FILE_MIN;
 use crate::content::edits::version_of;
 use crate::model::compat::features::Release;
 use crate::model::files::{Entry, Manifest, ancestors};
+use crate::results::indexes::index_of;
 use crate::spawn;
 
 impl Syncer {

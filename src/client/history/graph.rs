@@ -110,6 +110,13 @@ impl History {
         Ok(false)
     }
 
+    /// Whether a job needs the results of a job that this command has repeated.
+    pub(crate) fn reads_replaced_results(&self, id: &str) -> bool {
+        self.required(id).into_iter().any(|parent| {
+            self.reruns.contains_key(parent) && self.new.contains(self.latest(parent))
+        })
+    }
+
     /// The failed job that has to be repeated before this one could start, if there is one.
     pub(crate) async fn obstacle(
         &self,

@@ -18,9 +18,9 @@ use super::facts::Facts;
 use crate::client::job::JobOptions;
 use crate::client::progress::size;
 use crate::client::project::Project;
-use crate::client::results::ELEMENTS_MAX;
 use crate::model::data::without_keys;
 use crate::model::results::NEW_BYTES_MAX;
+use crate::results::wanted::ELEMENTS_MAX;
 
 /// All that a decision depends on.
 #[derive(Clone, Copy)]
@@ -94,7 +94,9 @@ fn decide_results(case: Case<'_>, decision: &mut Decision) {
     if case.offers_results() {
         let why = "later jobs start with it, and with data and results that git ignores";
         let reason = Reason::new(Action::BringBack, "what the job writes or deletes", why);
-        decision.note(Reason { is_needed: false, ..reason.needing(Addition::Results, is_allowed) });
+        // A local trial has probably written those weights, and the job will write them again.
+        let is_needed = facts.has_untracked_weights || !facts.recent.changed.is_empty();
+        decision.note(Reason { is_needed, ..reason.needing(Addition::Results, is_allowed) });
     }
     if is_allowed && case.offers_results() {
         let top = case.way_up().display().to_string();
@@ -103,19 +105,24 @@ fn decide_results(case: Case<'_>, decision: &mut Decision) {
 
     // A script that expects each job to start afresh must not resume from the job before it.
     if !is_allowed {
-        for (path, bytes) in &facts.unasked.files {
-            let name = String::from_utf8_lossy(path);
+        let here = facts.unasked.files.iter();
+        let here = here.map(|(path, bytes)| (String::from_utf8_lossy(path).into(), Some(*bytes)));
+        let kept = facts.recent.too_large.iter().map(|kept| (kept.name(), Some(kept.bytes)));
+        let coming =
+            facts.recent.unarrived.iter().map(|job| (format!("the files of job {job}"), None));
+        let on_nodes = kept.chain(coming).filter(|_| case.offers_results());
+        for (name, bytes) in here.chain(on_nodes) {
             let reason = Reason::new(Action::Send, name, "results of earlier jobs");
-            decision
-                .note(Reason { bytes: Some(*bytes), ..reason.needing(Addition::Results, false) });
+            decision.note(Reason { bytes, ..reason.needing(Addition::Results, false) });
         }
-        decision.files.excluded.clone_from(&facts.unasked);
+        decision.files.excludes_unasked = true;
     }
 
     if options.out.is_empty() && decision.out.is_empty() && !facts.is_service {
         decision.brings_new_files = true;
         let limit = size(NEW_BYTES_MAX);
-        let why = format!("up to {limit}; no hidden file or code, and nothing is replaced");
+        let why =
+            format!("up to {limit}; no hidden file or code, and no file of yours is replaced");
         decision.note(Reason::new(Action::BringBack, "new files", why));
     }
 }

@@ -74,6 +74,9 @@ pub(crate) struct Reason {
     /// Whether the line is worth a question by itself.
     #[serde(skip)]
     pub(super) is_needed: bool,
+    /// Whether the user has agreed to these paths, and a limit leaves them out.
+    #[serde(skip)]
+    pub(super) is_over_limit: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -132,6 +135,7 @@ impl Reason {
             addition: None,
             is_applied: true,
             is_needed: true,
+            is_over_limit: false,
         }
     }
 
@@ -142,6 +146,12 @@ impl Reason {
 
     pub(super) fn needing(self, addition: Addition, is_applied: bool) -> Self {
         Self { addition: Some(addition), is_applied, ..self }
+    }
+
+    /// Whether the job starts without something if the consent for this line is missing.
+    pub(super) fn is_missed(&self) -> bool {
+        self.is_needed
+            && (self.action, self.addition) != (Action::BringBack, Some(Addition::Results))
     }
 
     pub(super) fn line(&self) -> String {

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use super::requirement::Requirement;
 use crate::client::project::outgoing::Secrecy;
 use crate::client::project::{Project, Unasked};
+use crate::results::earlier::recent::Recent;
 
 /// Words in the names of the options and the folders for results.
 pub(super) const OF_RESULTS: &str = "checkpoint checkpoints ckpt ckpts dest exp experiment \
@@ -44,6 +45,10 @@ pub(in crate::client) struct Facts {
     pub(super) candidates: Vec<Candidate>,
     /// Without those that `--out` names, and those that git ignores.
     pub(super) unasked: Unasked,
+    /// What the latest jobs without `--out` have left on nodes.
+    pub(in crate::client) recent: Recent,
+    /// Whether the job is sent weights that git neither tracks nor ignores.
+    pub(super) has_untracked_weights: bool,
 }
 
 #[derive(Clone, Debug)]

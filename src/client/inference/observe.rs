@@ -17,12 +17,14 @@ use std::path::{Path, PathBuf};
 
 use self::code::Code;
 use super::facts::{Facts, ListedTorch, ScriptComment};
+use crate::client::Error;
 use crate::client::job::{Job, JobOptions};
 use crate::client::project::packages::{self, Needs};
 use crate::client::project::{Project, Scan, list_project};
 use crate::client::start_files::Named;
-use crate::client::{Error, index_of};
+use crate::fs::kinds::is_weights;
 use crate::fs::lexical::normalized;
+use crate::results::indexes::index_of;
 
 /// What was read.
 #[derive(Default)]
@@ -103,6 +105,7 @@ pub(in crate::client) fn observe(
     }
 
     let is_in_out = |path: &[u8]| earlier.as_ref().is_some_and(|earlier| earlier.has(path));
+    let unasked = scan.unasked(&project.root, is_in_out);
     let scripts = needs.scripts.iter().flat_map(|script| script.lines());
     let of_scripts =
         scripts.filter(|line| !line.trim_start().starts_with('#')).flat_map(str::split_whitespace);
@@ -110,7 +113,10 @@ pub(in crate::client) fn observe(
         project: Some(project.clone()),
         runs_code: needs.runs_code,
         is_service: job.details.service.is_some(),
-        unasked: scan.unasked(&project.root, is_in_out),
+        has_untracked_weights: scan.has_untracked(&project.root, |path| {
+            is_weights(path) && !unasked.files.contains_key(path)
+        }),
+        unasked,
         data_count: named.data.len(),
         words: words.into_iter().chain(of_scripts.map(String::from)).collect(),
         ..facts

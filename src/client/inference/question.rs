@@ -84,6 +84,11 @@ pub(in crate::client) fn tell(
         lines.iter().for_each(|line| progress.message(line));
     }
 
+    for reason in decision.reasons.iter().filter(|reason| reason.is_over_limit) {
+        let names = printable(&messages::list(&reason.names));
+        progress.message(&format!("the job runs without {names}: {}", reason.why));
+    }
+
     let open = open(decision, consent);
     if open.is_empty() {
         return;
@@ -91,9 +96,12 @@ pub(in crate::client) fn tell(
     let is_meant =
         |reason: &&Reason| reason.addition.is_some_and(|addition| open.contains(&addition));
     // Only the first few are named, and a missing package at least ends the job with an error.
-    let reasons = decision.reasons.iter().rev().filter(is_meant).filter(|reason| reason.is_needed);
+    let reasons =
+        decision.reasons.iter().rev().filter(is_meant).filter(|reason| reason.is_missed());
     let names = printable(&messages::list(reasons.flat_map(|reason| &reason.names)));
-    progress.message(&format!("the job runs without {names}; to add what it has here: --auto"));
+    if !names.is_empty() {
+        progress.message(&format!("the job runs without {names}; to add what it has here: --auto"));
+    }
 }
 
 fn open(decision: &Decision, consent: &Consent) -> BTreeSet<Addition> {

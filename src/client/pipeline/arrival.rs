@@ -14,7 +14,6 @@ use crate::api::disk::Delivered;
 use crate::api::{Code, DeliveryState, JobStatus, JobView};
 use crate::client::Error;
 use crate::client::progress::{Notice, Progress, TRY_AGAIN};
-use crate::client::results::{Arriving, Phase, Received};
 use crate::client::task_files::TaskFiles;
 use crate::clock;
 use crate::model::compat::reasons::Omission;
@@ -22,6 +21,7 @@ use crate::model::pipeline::Pipeline;
 use crate::model::results::pause_after;
 use crate::model::text::printable;
 use crate::model::time::Instant;
+use crate::results::download::{Download, Origin, Received};
 
 /// Gets what is new in the shared paths of a job, and in those that it has started with.
 pub(crate) async fn shared_paths(
@@ -131,28 +131,28 @@ impl Homecoming<'_> {
         let last = jobs.iter().filter(has_used).max_by_key(|job| &job.ended);
         let has_succeeded = !is_early && last.is_none_or(has_ended_well);
         let mut commands = jobs.iter().filter(has_used).filter(|job| job.details.service.is_none());
-        let phase = Phase {
+        let origin = Origin {
             follows_failure: !commands.all(has_ended_well),
             id: shared.id.to_string(),
             suffix: format!("job-{}", shared.id),
-            attempt: 0,
             is_early,
             has_succeeded,
             deletes: true,
+            ..Origin::default()
         };
-        let arriving = self.registry.arriving(record)?;
-        let (has_some, mut left_out) = Box::pin(arriving.fetch_from(&files, &phase, None)).await?;
+        let download = self.registry.download(record)?;
+        let (has_some, mut left_out) = Box::pin(download.fetch(&files, &origin, None)).await?;
         let open = left_out
             .extract_if(.., |(_, why)| is_early && Omission::parse(why) == Omission::BeingWritten)
             .count();
-        let mut received = arriving.report((has_some, left_out), &phase, None);
+        let mut received = download.report((has_some, left_out), &origin, false);
         received.receipt.open = open;
         if !is_early {
             if shared.is_folder {
                 // Its jobs have found it there, so it is no result if they have left it empty.
                 let _ = std::fs::create_dir_all(record.results.root.join(&shared.path));
             }
-            arriving.sync()?;
+            download.flush(&received)?;
             if self.close(record, jobs).await? && received.is_all {
                 let (ids, node) = (vec![task], Some(node));
                 self.client.confirm(&Delivered { ids, node, ..Delivered::default() }).await;
@@ -189,7 +189,7 @@ impl Homecoming<'_> {
 
 /// All that comes back from an attached job.
 pub(crate) struct Returning {
-    pub(crate) own: Arriving,
+    pub(crate) own: Download,
     pub(crate) pipeline: Pipeline,
     /// See [`Registry::hold`].
     pub(crate) held: Mutex<Vec<File>>,
@@ -214,6 +214,7 @@ impl Returning {
         &self,
         client: &Client,
         mut running: watch::Receiver<Option<JobView>>,
+        notice: &mut Notice<'_>,
     ) {
         let job = match running.wait_for(Option::is_some).await {
             Ok(job) => job.clone(),
@@ -229,7 +230,7 @@ impl Returning {
                 if !job.state.is_ended() && tries > 0 {
                     let _ = Box::pin(shared_paths(&self.pipeline, &job, client)).await;
                 }
-                let _ = Box::pin(self.own.fetch(&job, client)).await;
+                let _ = Box::pin(self.own.meanwhile(&job, None, client, notice)).await;
             }
             let now = clock::now();
             clock::sleep_until(Some(now + pause_after(tries, now.since(asked)))).await;
@@ -249,7 +250,10 @@ impl Returning {
             Box::pin(shared_paths(&self.pipeline, job, client)).await
         };
         let shared = notice.during(|| "getting the files of other jobs".into(), shared).await;
-        let own = self.own.receive(job, client, notice).await?;
-        Ok(self.own.with_shared(own, shared?))
+        let mut received = self.own.finish(job, None, client, notice).await?;
+        if let Some(shared) = shared? {
+            received.add(Received { has_some: true, ..shared });
+        }
+        Ok(received)
     }
 }

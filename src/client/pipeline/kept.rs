@@ -4,30 +4,27 @@ use std::path::Path;
 
 use tokio::time::timeout;
 
+use crate::api::JobView;
 use crate::api::client::Client;
 use crate::api::disk::DiskKind;
-use crate::api::{DeliveryState, JobView};
-use crate::client::index_of;
 use crate::client::task_files::TaskFiles;
 use crate::model::array::Array;
 use crate::model::pipeline::Stage;
 use crate::model::time::Duration;
+use crate::results::arrival::Arrival;
+use crate::results::indexes::index_of;
 
 /// How long a node may take. Without its answer, the executor of the new job asks it again.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Whether the results of an ended job have come to the machine that has submitted it.
-pub(super) async fn has_arrived(job: &JobView, root: &Path, client: &Client) -> bool {
-    if job.details.infers_results && index_of(root).has_withheld(&job.id) {
-        return false;
+/// Whether the user's folder has all results of an ended job with `--out`.
+pub(super) async fn is_all_here(job: &JobView, root: &Path, client: &Client) -> bool {
+    let indexed = index_of(root).job(&job.id);
+    match Arrival::of(job, indexed.as_ref()) {
+        Arrival::Ended => return !indexed.is_some_and(|indexed| indexed.has_kept()),
+        Arrival::Unknown if job.details.brings_results => {}
+        _ => return false,
     }
-    if !job.details.brings_results {
-        return matches!(job.results, Some(DeliveryState::Arrived(_) | DeliveryState::Partial(_)));
-    }
-    if let Some(has_arrived) = index_of(root).has_arrived(&job.id) {
-        return has_arrived;
-    }
-    // Without the index, only their node knows whether `gpuvine run` has fetched them.
     // If the node is off, the usual case is assumed, so that the next job does not wait for it.
     if client.is_node_away(job).await {
         return true;

@@ -11,7 +11,6 @@ use crate::client::Error;
 use crate::client::job::JobOptions;
 use crate::client::project::Project;
 use crate::client::project::packages::read;
-use crate::client::results::DATABASES;
 use crate::client::start_files::Wish;
 use crate::content::Selection;
 use crate::content::sqlite::is_database;
@@ -20,6 +19,7 @@ use crate::model::folder::resolve;
 use crate::model::pipeline::SharedPath;
 use crate::model::results::literal;
 use crate::model::text::{escape_glob, printable};
+use crate::results::wanted::DATABASES;
 
 /// The paths of `--out-shared`. Adds them to `--out`, whose rules they follow on this machine.
 pub(in crate::client) fn named(

@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::client::Client;
 use crate::api::{JobView, Results};
-use crate::client::results::Arriving;
 use crate::client::{Error, locked};
 use crate::content::sqlite::Database;
 use crate::content::{hash, side_files};
@@ -27,6 +26,8 @@ use crate::model::order::Order as _;
 use crate::model::pipeline::SharedPath;
 use crate::model::results::Wanted;
 use crate::model::text::{escape_glob, printable_bytes};
+use crate::results::download::{Download, Origin};
+use crate::results::index::IndexedJob;
 use crate::runtime::Replaced;
 
 /// The extensions of a record, and of the list of the files that have come home.
@@ -44,7 +45,8 @@ pub(super) struct Record {
     pub(super) shared: SharedPath,
     /// How it comes home.
     pub(super) results: Results,
-    /// See [`Guard::checkpointed`](crate::content::Guard::checkpointed).
+    /// The contents with which it has begun. A database that had a log has the hash that a
+    /// checkpoint gives it.
     checkpointed: Replaced,
     /// The stages with whose results it begins, and the jobs that have to end before that.
     pub(super) after: BTreeSet<String>,
@@ -199,12 +201,12 @@ impl Registry {
     }
 
     /// Continues to bring a path home.
-    pub(super) fn arriving(&self, record: &Record) -> Result<Arriving, Error> {
-        let mut arriving = Arriving::new(record.results.clone(), None)?;
-        arriving.checkpointed.clone_from(&record.checkpointed);
-        arriving
+    pub(super) fn download(&self, record: &Record) -> Result<Download, Error> {
+        let job = IndexedJob { given: record.checkpointed.clone(), ..IndexedJob::default() };
+        let download = Download::new(record.results.clone(), job, None)?;
+        download
             .continue_with(lockable().create(true).open(self.path(record.shared.id, JOURNAL))?)?;
-        Ok(arriving)
+        Ok(download)
     }
 
     /// One of these files or folders that was changed here while its path is on a node.
@@ -228,7 +230,8 @@ impl Registry {
             let is_file = entry.kind.content().is_some() && database_of(&entry.path).is_none();
             is_file && (knows_arrivals || is_edited(entry))
         });
-        let file = self.arriving(record)?.first_changed(files.map(|entry| entry.path.as_slice()));
+        let destination = self.download(record)?.guarded(&Origin::default());
+        let file = files.map(|it| it.path.as_slice()).find(|path| destination.has_changed(path));
         // Only its folder shows that a file was deleted.
         let has_lost = |it: &&Entry| knows_arrivals && it.kind == Kind::Folder && is_edited(it);
         Ok(file.or_else(|| Some(inside.find(has_lost)?.path.as_slice())).map(printable_bytes))

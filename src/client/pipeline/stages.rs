@@ -5,12 +5,10 @@ use std::path::Path;
 
 use futures::{StreamExt as _, stream};
 
-use super::kept::{has_arrived, is_removed};
+use super::kept::{is_all_here, is_removed};
 use crate::api::client::{Client, ClientError};
 use crate::api::{Code, DeliveryState, JobView};
 use crate::client::Error;
-use crate::client::index_of;
-use crate::client::results::pattern;
 use crate::client::start_files::EarlierStage;
 use crate::clock;
 use crate::content::Selection;
@@ -19,6 +17,8 @@ use crate::model::id::JobId;
 use crate::model::pipeline::{STAGES_MAX, SharedPath, Stage, overlap};
 use crate::model::text::escape_glob;
 use crate::model::time::WallTime;
+use crate::results::indexes::index_of;
+use crate::results::wanted::{has_results, option_values, pattern, patterns_of};
 
 /// Stages about which their nodes are asked at the same time.
 const ASKED_AT_ONCE: usize = 16;
@@ -48,24 +48,15 @@ struct Known {
     shared: Vec<SharedPath>,
 }
 
-fn option<'a>(job: &'a JobView, start: &'a str) -> impl Iterator<Item = &'a str> {
-    let words = job.command_line.iter().flat_map(|line| &line.words);
-    words.take_while(|word| *word != "--").filter_map(move |word| word.strip_prefix(start))
-}
-
 fn directory(job: &JobView) -> Option<&Path> {
     Some(job.command_line.as_ref()?.directory.as_deref()?.as_ref())
-}
-
-pub(super) fn has_results(job: &JobView) -> bool {
-    job.details.brings_results || job.results.is_some() || option(job, "--out=").next().is_some()
 }
 
 /// Whether a job seems to have this project. Its node knows for certain.
 pub(super) fn is_of(job: &JobView, root: &Path) -> bool {
     let is_current = |it: &Path| std::env::current_dir().is_ok_and(|current| current == it);
     directory(job).is_some_and(|it| it.starts_with(root) || is_current(it))
-        && option(job, "--chdir=").next().is_none()
+        && option_values(job, "--chdir=").next().is_none()
 }
 
 /// The ids of those of these stages whose files their nodes have removed.
@@ -145,23 +136,23 @@ impl Stages {
         self.has_foreign |= is_foreign || pipeline.has_foreign;
         let has_run = job.node.is_some() || job.array.is_some();
         let is_here = job.state.is_ended()
-            && (!has_run || !is_foreign && has_arrived(job, root, client).await);
+            && (!has_run
+                || !is_foreign && has_results(job) && is_all_here(job, root, client).await);
         let is_on_way = !job.state.is_ended() || job.results == Some(DeliveryState::Coming);
         let folder =
             directory(job).and_then(|it| it.strip_prefix(root).ok()).unwrap_or_else(|| "".as_ref());
-        let patterns = |start| option(job, start).flat_map(|it| pattern(it, root, folder));
         let time = |at: &Option<String>| at.as_ref().and_then(|at| at.parse::<WallTime>().ok());
         let as_file_time = |at: WallTime| {
             WallTime(clock::file_time().0.saturating_sub(clock::wall().0.saturating_sub(at.0)))
         };
         let files = EarlierStage {
             job: job.id.clone(),
-            results: patterns("--out=").chain(job.details.results.iter().cloned()).collect(),
-            data: patterns("--data=").collect(),
+            results: patterns_of(job, root, folder),
+            data: option_values(job, "--data=").flat_map(|it| pattern(it, root, folder)).collect(),
             is_inferred: job.details.infers_results,
             is_here,
             is_coming: is_on_way && !is_foreign,
-            is_indexed: pipeline.shared.is_empty() && index_of(root).has_arrived(&job.id).is_some(),
+            is_indexed: pipeline.shared.is_empty() && index_of(root).job(&job.id).is_some(),
             submitted: time(&job.submitted).map(as_file_time),
         };
         let (is_named, ended) = (has_results(job), time(&job.ended));

@@ -6,12 +6,12 @@ use super::registry::Record;
 use super::{Planner, paths};
 use crate::api::messages;
 use crate::client::Error;
-use crate::client::index_of;
 use crate::client::project::editable::path_of;
 use crate::client::start_files::Wish;
 use crate::model::files::Manifest;
 use crate::model::pipeline::overlap;
 use crate::model::text::{printable, printable_bytes};
+use crate::results::indexes::index_of;
 
 impl Planner<'_> {
     /// Warns of data whose latest files may be on a node: in a shared path, or among the files

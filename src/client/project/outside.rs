@@ -31,7 +31,7 @@ pub(in crate::client) fn place_for(path: &Path) -> PathBuf {
 }
 
 /// A value of `--out` that is not in the project.
-pub(in crate::client) struct OutsideResult {
+pub(crate) struct OutsideResult {
     /// The absolute path of its part before the first wildcard.
     path: PathBuf,
     /// That part as it was typed, and the rest.
@@ -42,7 +42,7 @@ pub(in crate::client) struct OutsideResult {
 impl OutsideResult {
     /// `None` if the value is in the project with this root, or contains the project. The command
     /// starts in its `folder`.
-    pub(in crate::client) fn of(named: &str, root: &Path, folder: &Path) -> Option<Self> {
+    pub(crate) fn of(named: &str, root: &Path, folder: &Path) -> Option<Self> {
         let fixed = literal(named);
         let path = match (Path::new(fixed).strip_prefix("~"), std::env::home_dir()) {
             (Ok(inside), Some(home)) if fixed.starts_with("~/") => normalized(&home.join(inside)),
@@ -58,7 +58,7 @@ impl OutsideResult {
     }
 
     /// Its pattern from the top of the project.
-    pub(in crate::client) fn pattern(&self) -> String {
+    pub(crate) fn pattern(&self) -> String {
         format!("{}{}", place_for(&self.path).display(), self.wildcards.trim_end_matches('/'))
     }
 
@@ -118,7 +118,7 @@ pub(in crate::client) fn prepare_results(
 }
 
 /// Makes the link through which the results at a path arrive. git does not list it.
-fn link(root: &Path, path: &Path) -> io::Result<()> {
+pub(super) fn link(root: &Path, path: &Path) -> io::Result<()> {
     let folder = root.join(OUTSIDE);
     fs::create_dir_all(&folder)?;
     // A cloned project may have links with these names.

@@ -47,7 +47,7 @@ pub(super) enum Decision {
 
 /// The files that git tracks. Git does not ignore them, whatever the rules say.
 #[derive(Debug)]
-pub(super) struct Tracked {
+pub(crate) struct Tracked {
     root: PathBuf,
     /// Relative to `root`. Git is asked only if a rule leaves something out.
     paths: OnceCell<BTreeSet<Vec<u8>>>,
@@ -157,12 +157,12 @@ impl Rules {
 }
 
 impl Tracked {
-    pub(super) fn of(root: &Path) -> Self {
+    pub(crate) fn of(root: &Path) -> Self {
         Self { root: root.to_owned(), paths: OnceCell::new() }
     }
 
     /// Whether git tracks this file, or files in this folder.
-    pub(super) fn has(&self, path: &Path) -> bool {
+    pub(crate) fn has(&self, path: &Path) -> bool {
         let Ok(path) = path.strip_prefix(&self.root) else { return false };
         let paths = self.paths.get_or_init(|| self.ask_git().unwrap_or_default());
         let (path, folder) = (path.as_os_str().as_bytes(), [path.as_os_str().as_bytes(), b"/"]);

@@ -2,6 +2,7 @@
 
 mod accents;
 mod additions;
+mod downloads;
 mod earlier;
 mod inferred;
 mod inherited;
@@ -20,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 pub(in crate::client) use self::additions::Additions;
-pub(in crate::client) use self::earlier::{Chosen, Earlier, RESULTS_MAX};
+pub(crate) use self::earlier::{Chosen, Earlier, RESULTS_MAX};
 pub(in crate::client) use self::inherited::{Inherited, Patterns};
 pub(in crate::client) use self::left_out::LeftOut;
 pub(super) use self::stream::{has_more_than, stream_data};

@@ -80,7 +80,7 @@ impl Sources {
 
 /// Whether a path in a manifest sums up a repository or an environment, and so is no file of the
 /// user.
-pub(in crate::client) fn is_summary(path: &[u8]) -> bool {
+pub(crate) fn is_summary(path: &[u8]) -> bool {
     path.split(|byte| *byte == b'/').any(|name| name == GIT)
         || [CONDA_LIST, ENVIRONMENT_FILE, PIP_LIST].iter().any(|name| path == name.as_bytes())
 }

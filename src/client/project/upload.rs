@@ -23,7 +23,6 @@ use crate::api::{ApiError, Code, SubmitFiles};
 use crate::client::Error;
 use crate::client::progress::Notice;
 use crate::client::progress::{Progress, size};
-use crate::client::results::lending::Lending;
 use crate::client::start_files::StartFiles;
 use crate::content::checkpoint::LARGE_FILE;
 use crate::content::{Open, PrivateFolders, Serve, hash};
@@ -33,6 +32,7 @@ use crate::model::files::{Entry, FileHash, Manifest};
 use crate::model::order::Order as _;
 use crate::model::shell_command::ShellCommand;
 use crate::model::text::printable;
+use crate::results::lending::Lending;
 use crate::spawn;
 
 /// How often a transfer starts again because a file has changed or the connection was lost.
@@ -69,8 +69,8 @@ pub(in crate::client) struct Upload<'a> {
 pub(crate) struct Sent {
     /// `None` if there are no files.
     pub(in crate::client) files: Option<SubmitFiles>,
-    pub(in crate::client) manifest: Arc<Manifest>,
-    pub(in crate::client) results: Chosen,
+    pub(crate) manifest: Arc<Manifest>,
+    pub(crate) results: Chosen,
 }
 
 impl Sent {

@@ -1,26 +1,28 @@
 //! Makes a draft of a job: reads what its options name, observes the project, and decides the rest.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use futures::future::OptionFuture;
 
 use super::{Sender, find_awaited, interactive, recording};
 use crate::api::Submit;
+use crate::client::Error;
 use crate::client::history::Submission;
 use crate::client::inference::{self, Consent, Decision, Depth, Observed, Reason, decide, observe};
 use crate::client::job::{Job, JobOptions};
 use crate::client::pipeline::{self, OtherJobs};
 use crate::client::project::{self, Project, Scan, data, hub, image, outside, packages};
 use crate::client::start_files::{Named, StartFiles};
-use crate::client::{Error, index_of, results};
 use crate::clock;
-use crate::fs::stamp::before;
 use crate::model::compat::features::Release;
 use crate::model::compat::task::TaskOptions;
 use crate::model::gpu_spec::GpuSpec;
 use crate::model::text::printable;
-use crate::model::time::Instant;
 use crate::model::user_environment::{CONDA_LIST, ENVIRONMENT_FILE, PIP_LIST};
+use crate::results::earlier::recent::Recent;
+use crate::results::indexes::index_of;
+use crate::results::wanted::wanted;
 use crate::runtime::environment::JOB_NAME;
 use crate::runtime::find_program;
 use crate::runtime::os::open_files;
@@ -40,6 +42,8 @@ pub(crate) struct Draft {
     /// The place of the user's virtual environment in the project.
     pub(super) venv: Option<PathBuf>,
     pub(super) brings_new_files: bool,
+    /// The ended jobs whose results have not arrived.
+    pub(super) follows: BTreeSet<String>,
     pub(super) submission: Option<Box<Submission>>,
     pub(crate) reasons: Vec<Reason>,
     /// Whether the caller can submit the job again if a file changes before its start.
@@ -56,12 +60,16 @@ impl Sender<'_> {
         let mut task = TaskOptions { open_files: open_files::of_user(), ..TaskOptions::default() };
         let mut named = Box::pin(self.read_options(&mut job, &mut task)).await?;
 
+        let recent = match named.project.as_ref().filter(|_| named.results.is_none()) {
+            Some(project) => Box::pin(Recent::find(&project.root, self.client)).await,
+            None => Recent::default(),
+        };
         let index_version =
             named.project.as_ref().and_then(|project| index_of(&project.root).version());
-        let listed_at = clock::now();
-        let (mut scan, mut decision) = Box::pin(self.observe_and_decide(&job, &named)).await?;
+        let (mut scan, mut decision) =
+            Box::pin(self.observe_and_decide(&job, &named, &recent)).await?;
         task.names_leftovers = decision.names_leftovers && !self.quiet;
-        apply(&mut decision, &mut job.options, &mut named, &mut task, listed_at)?;
+        apply(&mut decision, &mut job.options, &mut named, &mut task)?;
         task.adapts_python = decision.adapts_python;
         task.unset_variables = std::mem::take(&mut decision.unset_variables);
         job.details.requirements.torch = decision.torch.map(|torch| torch.build);
@@ -112,6 +120,7 @@ impl Sender<'_> {
             list,
             venv,
             brings_new_files,
+            follows: recent.ended,
             submission,
             reasons,
             is_repeatable: false,
@@ -187,7 +196,7 @@ impl Sender<'_> {
         job.details.requirements.image = own_image.as_ref().and_then(image::architecture_of);
         data.extend(own_image);
 
-        let results = results::wanted(options, project.as_ref())?;
+        let results = wanted(options, project.as_ref())?;
         if let Some(project) = &project {
             task.outside_paths = outside::prepare_results(&options.out, project, options)?;
         }
@@ -206,6 +215,7 @@ impl Sender<'_> {
         &self,
         job: &Job,
         named: &Named,
+        recent: &Recent,
     ) -> Result<(Option<Scan>, Decision), Error> {
         let options = &job.options;
         let root = named.project.as_ref().map(|project| project.root.as_path());
@@ -220,6 +230,7 @@ impl Sender<'_> {
         };
 
         let Observed { mut facts, mut scan } = observe(job, named, depth)?;
+        facts.recent.clone_from(recent);
         if facts.runs_code && (may_ask || consent.has_answers() || facts.script.is_some()) {
             facts.old_node = self.old_node().await?;
         }
@@ -261,14 +272,12 @@ impl Sender<'_> {
     }
 }
 
-/// Turns a decision into options and files of the job. `listed_at` is a time before its project was
-/// listed.
+/// Turns a decision into options and files of the job.
 fn apply(
     decision: &mut Decision,
     options: &mut JobOptions,
     named: &mut Named,
     task: &mut TaskOptions,
-    listed_at: Instant,
 ) -> Result<(), Error> {
     let Some(project) = &named.project else { return Ok(()) };
     if let Some(count) = decision.gpus {
@@ -286,11 +295,7 @@ fn apply(
         task.outside_paths.extend(outside::prepare_results(&decision.out, project, options)?);
         named.infers_results = true;
         options.out = std::mem::take(&mut decision.out);
-        named.results = results::wanted(options, Some(project))?;
-        // A file that has changed since the project was listed must not be replaced.
-        if let Some(results) = &mut named.results {
-            results.since = before(results.since, clock::now().since(listed_at));
-        }
+        named.results = wanted(options, Some(project))?;
     }
 
     named.additions = std::mem::take(&mut decision.files);

@@ -1,5 +1,6 @@
 //! Reads the files that were found, and serves those that are whole.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Seek as _};
 use std::sync::Arc;
@@ -26,6 +27,9 @@ use crate::runtime::modified;
 /// Why a file of a lost task is left out.
 const DOUBTFUL: &str = "it may be incomplete, because the job was lost soon after it was written; \
                         `gpuvine cp` gets it as it is, best under a new name";
+
+/// Most unfinished files whose checkpoints are looked for.
+const UNFINISHED_MAX: usize = 256;
 
 /// A file that can be sent.
 struct Taken {
@@ -79,10 +83,34 @@ impl Source {
                 found.leave_out(&folder, Omission::BEING_WRITTEN);
             }
         }
-        for (path, why) in failed {
+        let held = self.held_back(&failed, found);
+        failed.retain(|(path, _)| !held.contains_key(path));
+        for (path, why) in failed.into_iter().chain(held) {
             found.leave_out(&path, &why);
         }
         Ok(found.manifest()?)
+    }
+
+    /// The whole files that wait for those that have `failed`, each with the reason.
+    fn held_back(
+        &self,
+        failed: &[(Vec<u8>, String)],
+        found: &Collected,
+    ) -> BTreeMap<Vec<u8>, String> {
+        let mut held = BTreeMap::new();
+        // `gpuvine cp` gets each whole file.
+        if failed.is_empty() || self.changes.is_none() {
+            return held;
+        }
+        let was_whole = self.was_whole();
+        let unfinished = failed
+            .iter()
+            .filter(|(_, why)| why == DOUBTFUL || Omission::parse(why) == Omission::BeingWritten);
+        for (path, why) in unfinished.take(UNFINISHED_MAX) {
+            let others = found.saved_with(path, &was_whole);
+            held.extend(others.into_iter().map(|other| (other, why.clone())));
+        }
+        held
     }
 
     /// Replaces the logs of SQLite by their databases, which [`Self::take`] completes with them.

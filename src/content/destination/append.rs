@@ -13,13 +13,17 @@ use rustix::fs::{
 
 use super::{Destination, check_room, exists, explain};
 use crate::content::begun;
+use crate::content::checkpoint::{LARGE_FILE, is_state};
 use crate::content::fetch::{FetchError, receive_all, while_wanted};
 use crate::content::incoming::{Incoming, Target};
 use crate::fs::lane::Lane;
 use crate::fs::space::Space;
 use crate::fs::stamp::{Stamp, timestamps, unnamed_file};
-use crate::model::files::{Entry, Kind, Manifest, split};
+use crate::model::files::{Entry, Manifest, join, split};
 use crate::wire::stream::Ends;
+
+/// Each try takes a round trip, so further small files are sent whole.
+const SMALL_TRIES_MAX: usize = 100;
 
 /// A file here that may be the beginning of one that arrives.
 struct Shorter {
@@ -39,10 +43,13 @@ impl Destination {
         ends: &mut Ends,
         disk: &Lane,
     ) -> Result<(), FetchError> {
+        if self.guard.as_ref().is_none_or(|guard| guard.is_backup) {
+            return Ok(());
+        }
         let mut next = 0;
-        while self.guard.as_ref().is_some_and(|guard| !guard.is_backup) {
+        for tries in 0.. {
             let (this, all) = (self.clone(), Arc::clone(manifest));
-            let find = disk.run(move || this.next_shorter(&all, next));
+            let find = disk.run(move || this.next_shorter(&all, next, tries < SMALL_TRIES_MAX));
             let Some((index, incoming)) = while_wanted(&mut ends.0, find).await?? else { break };
             receive_all(incoming, ends, disk, &self.left).await?;
             next = index + 1;
@@ -55,9 +62,13 @@ impl Destination {
         &self,
         manifest: &Arc<Manifest>,
         from: u32,
+        takes_small: bool,
     ) -> io::Result<Option<(u32, Incoming<Shorter>)>> {
         for (index, entry) in (0..).zip(&manifest.entries).skip(from as usize) {
-            let Some(shorter) = self.shorter(entry) else { continue };
+            let is_worth = takes_small
+                || entry.kind.content().is_some_and(|(_, size)| size >= LARGE_FILE)
+                || manifest.growing.binary_search(&entry.path).is_ok();
+            let Some(shorter) = is_worth.then(|| self.shorter(entry)).flatten() else { continue };
             let mut hasher = blake3::Hasher::new();
             hasher.update_reader((&shorter.file).take(shorter.about.st_size.cast_unsigned()))?;
             return Ok(Some((index, Incoming::rest(shorter, manifest, index, hasher)?)));
@@ -67,7 +78,8 @@ impl Destination {
 
     fn shorter(&self, entry: &Entry) -> Option<Shorter> {
         let (_, size) = entry.kind.content()?;
-        if !self.is_due(entry) {
+        // The files of a checkpoint change together.
+        if !self.is_due(entry) || is_state(&entry.path) {
             return None;
         }
         let folder = self.folder(split(&entry.path).0, false).ok()?;
@@ -78,7 +90,9 @@ impl Destination {
             FileType::from_raw_mode(found.st_mode) == FileType::RegularFile && found.st_nlink == 1;
         // An interrupted transfer has found that the file here is not its beginning.
         let is_begun = self.begun_name(entry, 0).is_some_and(|name| exists(&folder, &name));
-        if is_begun || !is_alone || found.st_size.cast_unsigned() >= size {
+        let is_shorter = found.st_size.cast_unsigned() < size;
+        let here = join(split(&entry.path).0, &name);
+        if is_begun || !is_alone || !is_shorter || !self.replaces(&here, entry) {
             return None;
         }
         let flags = OFlags::RDWR | OFlags::APPEND | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -126,19 +140,14 @@ impl Target for Shorter {
         }
         new.rewind()?;
         let appended = io::copy(&mut new, &mut self.file);
-        let (kind, modified) = match &appended {
-            Ok(_) => (entry.kind.clone(), entry.modified),
-            Err(_) => {
-                self.file.set_len(self.about.st_size.cast_unsigned())?;
-                // Not that of the entry, so that the next transfer tries again.
-                (Kind::Folder, None)
-            }
-        };
-        if let Some(modified) = modified {
+        if let Err(error) = appended {
+            self.file.set_len(self.about.st_size.cast_unsigned())?;
+            return Err(explain(&entry.path, &error));
+        }
+        if let Some(modified) = entry.modified {
             let _ = futimens(&self.file, &timestamps(modified));
         }
-        self.destination.note(&self.folder, &self.name, &entry.path, &kind)?;
-        appended.map(|_| ()).map_err(|error| explain(&entry.path, &error))
+        self.destination.note(&self.folder, &self.name, &entry.path, &entry.kind)
     }
 
     /// The file here is not the beginning of the new one.

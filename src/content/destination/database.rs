@@ -36,7 +36,7 @@ impl Destination {
         let new = open_file_below(folder, new, None).ok().filter(|it| is_database(&it.0));
         // Another name of the file may be a backup.
         let Some((new, _)) = new.filter(|_| before.st_nlink == 1) else { return Ok(false) };
-        if self.protection(path, &before).is_some() {
+        if self.has_changed(path) {
             return Ok(false);
         }
         match open().map(Database::lock) {

@@ -3,19 +3,23 @@
 //! A link is followed only if it must be the user's: the user has named it, or it leads out of the
 //! destination, which no link that arrives can do.
 
+use std::ffi::OsStr;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 
 use rustix::fs::{Dir, FileType, Mode, OFlags, mkdirat, openat, readlinkat};
 use rustix::io::Errno;
 
-use super::{Admission, Destination};
+use super::Destination;
 use crate::content::private_folders::PRIVATE;
 use crate::content::user_links::may_write;
 use crate::fs::space::Space;
 use crate::model::files::{is_in_or_at, split, stays_inside};
+use crate::model::outside::{below_outside, name_in_place};
 use crate::model::text::printable_bytes;
+use crate::results::scope::Scope;
 
 const OPEN: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC).union(OFlags::RDONLY);
 
@@ -33,7 +37,7 @@ impl Destination {
                     let is_private = self.state.lock().private_folders.has(here);
                     let mode = if is_private { PRIVATE } else { Mode::from_raw_mode(0o777) };
                     mkdirat(&at, name, mode)?;
-                    if self.admission() == Admission::OnlyNew {
+                    if self.scope() == Scope::Plain {
                         self.set_common(&[here, b"/"].concat(), None, None);
                     }
                     let new = openat(&at, name, flags, Mode::empty())?;
@@ -61,7 +65,12 @@ impl Destination {
             return None;
         }
         let folder = openat(above, name, OPEN, Mode::empty()).ok()?;
-        let (top, target) = (real_path(&self.top).ok()?, real_path(&folder).ok()?);
+        let (top, mut target) = (real_path(&self.top).ok()?, real_path(&folder).ok()?);
+        // Behind the link of an outside path, only that path is written.
+        if below_outside(split(path).0) == Some(b"") {
+            target.push(OsStr::from_bytes(name_in_place(path)?));
+            target = target.canonicalize().unwrap_or(target);
+        }
         (!target.starts_with(&top) && may_write(&top, &target)).then_some(folder)
     }
 
@@ -119,13 +128,12 @@ impl Destination {
 
 /// The path of an open folder, without links.
 #[cfg(not(target_os = "macos"))]
-fn real_path(folder: &OwnedFd) -> io::Result<PathBuf> {
+pub(super) fn real_path(folder: &OwnedFd) -> io::Result<PathBuf> {
     use std::os::fd::AsRawFd as _;
     std::fs::read_link(format!("/proc/self/fd/{}", folder.as_raw_fd()))
 }
 
 #[cfg(target_os = "macos")]
-fn real_path(folder: &OwnedFd) -> io::Result<PathBuf> {
-    use std::os::unix::ffi::OsStrExt as _;
-    Ok(std::ffi::OsStr::from_bytes(rustix::fs::getpath(folder)?.as_bytes()).into())
+pub(super) fn real_path(folder: &OwnedFd) -> io::Result<PathBuf> {
+    Ok(OsStr::from_bytes(rustix::fs::getpath(folder)?.as_bytes()).into())
 }

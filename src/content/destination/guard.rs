@@ -1,108 +1,142 @@
-//! Decides which files of a user the results of a job may replace.
+//! Gathers the facts for the rule (`results/rule.rs`), and finds the name that a result gets.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt as _;
 use std::sync::Arc;
 
-use rustix::fs::{AtFlags, FileType, Stat, readlinkat, renameat, statat};
-use serde_bytes::{ByteBuf, Bytes};
+use rustix::fs::{
+    AtFlags, FileType, Mode, OFlags, Stat, linkat, openat, readlinkat, renameat, statat,
+};
+use serde_bytes::Bytes;
 
-use super::{Admission, Destination};
-use crate::content::checkpoint::{folder_of, is_shard};
-use crate::content::index::decision::{Decision, Writer, decide};
-use crate::content::index::{Common, ResultIndex};
+use super::folders::real_path;
+use super::{Destination, exists};
+use crate::content::checkpoint::{folder_of, is_numbered, is_state};
 use crate::content::{RankReport, hash};
 use crate::fs::below::open_file_below;
-use crate::fs::stamp::{FileTime, Stamp, is_special};
-use crate::model::files::{Entry, FileHash, Kind, Manifest, is_in_or_at, join, split};
-use crate::runtime::Replaced;
+use crate::fs::stamp::{FileTime, Stamp};
+use crate::model::files::{Entry, FileHash, Kind, Manifest, join, portable_link, split};
+use crate::results::index::{Common, IndexedJob, ResultIndex};
+use crate::results::rule::{self, Arrived, Conflict, Facts, Local, Verdict, Writer};
+use crate::results::scope::Scope;
+use crate::runtime::NO_FILE;
 
-/// Which files are protected, and what is added to the names of those that arrive for them.
+/// The job from which files come. With a guard, the rule decides what they replace.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Guard {
-    /// A file that was not touched since this time was sent to the job, and need not be read.
-    pub(crate) since: FileTime,
-    /// That does not hold for these files and folders.
-    pub(crate) unsent: Arc<[ByteBuf]>,
+    /// The id of the job, of its element, or of its shared path.
+    pub(crate) id: String,
+    /// What the submission knew about the job.
+    pub(crate) job: Arc<IndexedJob>,
+    pub(crate) index: Option<ResultIndex>,
+    pub(crate) scope: Scope,
+    /// What is added to the name of a result if that name is taken.
     pub(crate) suffix: String,
-    /// The attempt of the job from which the files come.
     pub(crate) attempt: u64,
+    /// Whether the job has started with files of an earlier attempt.
+    pub(crate) has_restarted: bool,
     /// Whether a later transfer follows. Only that one reads files again that have arrived before.
     pub(crate) is_early: bool,
     /// Whether the job has ended without success.
     pub(crate) has_failed: bool,
-    /// The contents with which a shared path has begun. A database that had a log then has the hash
-    /// that a checkpoint gives it.
-    pub(crate) checkpointed: Replaced,
-    /// The index of the project, and the id of the job.
-    pub(crate) index: Option<(ResultIndex, String)>,
     /// Whether no file gets its name before all files have arrived.
     pub(crate) is_backup: bool,
-    /// False if the user has asked for the files, and so wants superseded ones too.
-    pub(crate) is_automatic: bool,
-    pub(crate) admission: Admission,
+    /// See [`Facts::is_pulled`].
+    pub(crate) is_pulled: bool,
 }
 
-/// Why a file here was not replaced.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kept {
-    /// It was changed after the job was submitted, or is no file.
-    Changed,
-    /// The job has not got it.
-    Unsent,
-    /// The job seems to have ended while it was writing the new version.
-    Longer,
-}
-
+/// All methods block.
 impl Destination {
-    /// Why the job may not change what has this path here, if so.
-    pub(super) fn protection(&self, here: &[u8], found: &Stat) -> Option<Kept> {
-        self.protection_by_time(here, found).filter(|_| !self.is_known(here, found))
-    }
-
-    /// Whether a file that was sent to the job, or has come from it, was changed here since.
-    pub(crate) fn has_changed(&self, here: &[u8]) -> bool {
-        self.look(here).is_some_and(|found| self.protection(here, &found).is_some())
-    }
-
     pub(super) fn look(&self, here: &[u8]) -> Option<Stat> {
         let (above, name) = split(here);
         statat(self.folder(above, false).ok()?, name, AtFlags::SYMLINK_NOFOLLOW).ok()
     }
 
-    /// Whether the job has worked on what a file contains, as when the job before has written it.
-    fn is_known(&self, here: &[u8], found: &Stat) -> bool {
-        let replaced = self.state.lock().appendix.replaced.get(Bytes::new(here)).copied();
-        let first = self.guard.as_ref().and_then(|guard| guard.checkpointed.get(Bytes::new(here)));
-        let given: Vec<_> = replaced.into_iter().chain(first.copied()).collect();
-        let common = self.common(here);
-        if given.is_empty() && common.is_none() {
-            return false;
-        }
-
-        let local = self.content(here, found);
-        local.is_some() && decide(local, &given, common) == Decision::Replace
-    }
-
-    /// Whether a later job has changed or deleted a result of this job.
-    pub(super) fn is_superseded(&self, here: &[u8]) -> bool {
-        self.guard.as_ref().is_some_and(|guard| guard.is_automatic)
-            && decide(None, &[], self.common(here)) == Decision::Skip
-    }
-
-    /// The last common content of a path. Without the index, the journal of this job decides.
-    fn common(&self, here: &[u8]) -> Option<(Option<FileHash>, Writer)> {
-        let Some((common, writer)) = self.indexed(here) else {
-            let (content, _) = content_of(&self.state.lock().own.get(here)?.kind)?;
-            return Some((Some(content), Writer::Same));
+    /// What becomes of an entry at a path here, at which `found` is.
+    pub(super) fn verdict(&self, here: &[u8], found: Option<&Stat>, entry: &Entry) -> Verdict {
+        let is_cut = match found {
+            Some(found) => self.is_cut(here, entry, found.st_size.cast_unsigned()),
+            None => self.lent_size(here).is_some() && self.is_cut(here, entry, 0),
         };
-        let has_missed_it = writer == Writer::Earlier && self.is_unsent(here);
-        (!has_missed_it).then(|| (common.content.map(|(content, _)| content), writer))
+        self.ask(here, found, |facts| rule::on_write(&Facts { is_cut, ..*facts }))
     }
 
-    fn indexed(&self, here: &[u8]) -> Option<(Common, Writer)> {
-        let (index, job) = self.guard.as_ref()?.index.as_ref()?;
-        index.common(here, job)
+    /// Whether an entry would overwrite a file at this path.
+    pub(crate) fn replaces(&self, here: &[u8], entry: &Entry) -> bool {
+        self.look(here).is_some_and(|it| self.verdict(here, Some(&it), entry) == Verdict::Write)
+    }
+
+    /// Whether a path has a file that the job has neither been given nor delivered.
+    pub(crate) fn has_changed(&self, here: &[u8]) -> bool {
+        self.look(here).is_some_and(|found| !self.ask(here, Some(&found), |it| it.has_job_had_it()))
+    }
+
+    pub(super) fn may_delete(&self, here: &[u8], found: &Stat) -> bool {
+        self.ask(here, Some(found), rule::may_delete)
+    }
+
+    pub(super) fn is_superseded(&self, here: &[u8]) -> bool {
+        self.ask(here, None, |facts| facts.is_superseded())
+    }
+
+    pub(super) fn is_unedited_download(&self, here: &[u8], found: &Stat) -> bool {
+        self.arrived(here, Some(found)).is_some()
+            && self.ask(here, Some(found), |facts| facts.is_unedited_download())
+    }
+
+    fn ask<T>(&self, here: &[u8], found: Option<&Stat>, rule: impl FnOnce(&Facts<'_>) -> T) -> T {
+        let Some(guard) = &self.guard else { return rule(&Facts::default()) };
+        let given = self.given(here);
+        let arrived = self.arrived(here, found);
+        let local = match found {
+            None => Local::Absent,
+            // A file is read only if there is a hash to compare it with.
+            Some(_) if given.is_empty() && arrived.is_none() => Local::Other,
+            Some(found) => self.content(here, found).map_or(Local::Other, Local::Content),
+        };
+        let has_only_sent_files = self.state.lock().appendix.rank.is_none() && !guard.has_restarted;
+        rule(&Facts {
+            local,
+            given: &given,
+            was_sent: has_only_sent_files && guard.job.submitted.0 > 0,
+            arrived,
+            is_cut: false,
+            is_fresh: guard.job.is_fresh,
+            is_pulled: guard.is_pulled,
+        })
+    }
+
+    fn given(&self, here: &[u8]) -> Vec<FileHash> {
+        let path = Bytes::new(here);
+        let of_node = self.state.lock().appendix.replaced.get(path).copied();
+        let of_submission =
+            self.guard.as_ref().and_then(|guard| guard.job.given.get(path).copied());
+        of_node.into_iter().chain(of_submission).filter(|content| *content != NO_FILE).collect()
+    }
+
+    /// The last download of a path. Without the index, the journal of this job has it.
+    fn arrived(&self, here: &[u8], found: Option<&Stat>) -> Option<Arrived> {
+        let indexed = self.indexed(here).map(|(common, writer)| Arrived {
+            content: common.content.map(|(content, _)| content),
+            writer,
+            // The elements of one array do not take each other's names.
+            is_unasked: common.is_unasked
+                && self.guard.as_ref().is_some_and(|guard| !common.job.starts_with(&guard.job.id)),
+        });
+        let state = self.state.lock();
+        let Some(own) = state.own.get(here) else { return indexed };
+
+        let is_untouched = found.is_some_and(|found| own.stamp == Stamp::from(found).version());
+        let content = content_of(&own.kind).map(|(content, _)| content);
+        let own = Arrived { content, writer: Writer::Same, is_unasked: false };
+        indexed.filter(|indexed| !is_untouched || indexed.writer == Writer::Later).or(Some(own))
+    }
+
+    pub(super) fn indexed(&self, here: &[u8]) -> Option<(Common, Writer)> {
+        let Guard { index, id, job, .. } = self.guard.as_ref()?;
+        index.as_ref()?.common(here, id, job)
     }
 
     /// Notes in the index what this machine and the job have at a path.
@@ -112,32 +146,34 @@ impl Destination {
         content: Option<(FileHash, u64)>,
         stamp: Option<(u64, FileTime)>,
     ) {
-        if let Some((index, job)) = self.guard.as_ref().and_then(|guard| guard.index.as_ref()) {
-            let is_unasked = self.admission() == Admission::OnlyNew;
-            let job = job.clone();
-            index.set_common(here, Common { content, stamp, job, is_outdated: false, is_unasked });
-        }
+        let Some(Guard { index: Some(index), id, scope, .. }) = &self.guard else { return };
+        // A file that the job was given stays a part of the project.
+        let is_unasked = *scope == Scope::Plain && self.given(here).is_empty();
+        let job = id.clone();
+        index.set_common(here, Common { content, stamp, job, is_outdated: false, is_unasked });
     }
 
-    /// Lets a file that the user asks for take the name of one that another job has brought
-    /// unasked. Scripts that end with `gpuvine pull` expect the pulled version there.
-    pub(super) fn set_aside_unasked(&self, folder: &OwnedFd, here: &[u8]) -> io::Result<()> {
-        if self.guard.as_ref().is_none_or(|guard| guard.is_automatic) {
-            return Ok(());
-        }
-        let Some(((common, _), found)) = self.indexed(here).zip(self.look(here)) else {
+    /// Prepares a path for an entry that may get it.
+    pub(super) fn make_room(&self, folder: &OwnedFd, here: &[u8], entry: &Entry) -> io::Result<()> {
+        let Some(Guard { index: Some(index), scope, .. }) = &self.guard else { return Ok(()) };
+        let (above, name) = split(here);
+        let Ok(found) = statat(folder, name, AtFlags::SYMLINK_NOFOLLOW) else {
+            if *scope == Scope::Plain {
+                // A submission that sees the file must not take it for one of the user.
+                self.set_common(here, content_of(&entry.kind), None);
+            }
             return Ok(());
         };
-        let is_unchanged = common.stamp == Some(Stamp::from(&found).version());
-        let aside = [here, b".job-", common.job.as_bytes()].concat();
+        let is_stale = self.verdict(here, Some(&found), entry) == Verdict::SetAside;
+        let Some((common, _)) = self.indexed(here).filter(|_| is_stale) else { return Ok(()) };
 
-        if common.is_unasked
-            && is_unchanged
-            && self.protection(here, &found).is_some()
-            && self.look(&aside).is_none()
-        {
-            renameat(folder, split(here).1, folder, split(&aside).1)?;
-        }
+        let mut names = numbered(name, format!("job-{}", common.job));
+        let aside = names.find(|aside| !exists(folder, aside)).unwrap_or_default();
+        // With a second link, the name has a whole file at every moment.
+        linkat(folder, name, folder, aside.as_slice(), AtFlags::empty())
+            .or_else(|_| renameat(folder, name, folder, aside.as_slice()))?;
+        index.set_common(&join(above, &aside), Common { stamp: None, ..common });
+        self.state.lock().set_aside.push(join(above, &aside));
         Ok(())
     }
 
@@ -149,99 +185,100 @@ impl Destination {
         {
             return common.content.map(|(content, _)| content);
         }
-        if let Some((_, content)) = self.state.lock().hashed.get(here).filter(|old| old.0 == stamp)
+        let state = self.state.lock();
+        if let Some(own) = state.own.get(here).filter(|own| own.stamp == stamp.version())
+            && let Some((content, _)) = content_of(&own.kind)
         {
+            return Some(content);
+        }
+        if let Some((_, content)) = state.hashed.get(here).filter(|old| old.0 == stamp) {
             return *content;
         }
+        drop(state);
 
         let (above, name) = split(here);
         let folder = self.folder(above, false).ok()?;
         if FileType::from_raw_mode(found.st_mode).is_symlink() {
-            return Some(hash(readlinkat(folder, name, Vec::new()).ok()?.as_bytes()));
+            return self.content_of_link(&folder, here);
         }
         let content = self.hash(&open_file_below(&folder, name, None).ok()?.0).ok();
         self.state.lock().hashed.insert(here.to_vec(), (stamp, content));
         content
     }
 
-    fn is_unsent(&self, here: &[u8]) -> bool {
-        self.guard.iter().flat_map(|guard| &*guard.unsent).any(|unsent| is_in_or_at(here, unsent))
-    }
-
-    fn protection_by_time(&self, here: &[u8], found: &Stat) -> Option<Kept> {
-        let guard = self.guard.as_ref()?;
-        if self
-            .state
-            .lock()
-            .own
-            .get(here)
-            .is_some_and(|own| own.stamp == Stamp::from(found).version())
-        {
-            None
-        } else if self.is_unsent(here) || self.link_above(here).is_some() {
-            Some(Kept::Unsent)
-        } else {
-            (is_special(found) || Stamp::from(found).changed_at() >= guard.since)
-                .then_some(Kept::Changed)
+    /// The hash of a link as a job gets it: a link that `--out` names is sent as its file.
+    fn content_of_link(&self, folder: &OwnedFd, here: &[u8]) -> Option<FileHash> {
+        let name = split(here).1;
+        let target = readlinkat(folder, name, Vec::new()).ok()?;
+        let root = real_path(&self.top).ok()?;
+        if let Some(target) = portable_link(root.as_os_str().as_bytes(), here, target.as_bytes()) {
+            return Some(hash(&target));
         }
+        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let file = self.selection.names(here).then(|| openat(folder, name, flags, Mode::empty()));
+        let file = std::fs::File::from(file?.ok()?);
+        file.metadata().ok()?.is_file().then(|| self.hash(&file).ok())?
     }
 
-    /// Why an entry may not replace what has this path here, if so.
-    pub(super) fn keeps(&self, here: &[u8], found: &Stat, entry: &Entry) -> Option<Kept> {
-        let is_cut = self.is_cut(here, entry, found.st_size.cast_unsigned());
-        self.protection(here, found).or_else(|| is_cut.then_some(Kept::Longer))
-    }
-
-    /// Whether an entry, or a shard of its checkpoint, looks like the beginning of a longer file.
-    /// The file at its path here has `size` bytes, or none.
+    /// Whether an entry, or another file of its checkpoint, looks like the beginning of a longer
+    /// file. The file at its path here has `size` bytes, or none.
     fn is_cut(&self, here: &[u8], entry: &Entry, size: u64) -> bool {
         self.is_shorter(here, entry, size)
             || folder_of(here).is_some_and(|folder| self.state.lock().cut.contains(folder))
     }
 
-    /// The job may have started with a file from another node that has not arrived here.
     fn is_shorter(&self, here: &[u8], entry: &Entry, size: u64) -> bool {
-        let Some(interrupted) = self.interrupted else { return false };
-        let state = self.state.lock();
-        let given = state.appendix.rank.as_ref().and_then(|report| report.given.find(here));
-        let given = given.and_then(|given| given.kind.content()).map_or(0, |(_, size)| size);
-        interrupted.has_cut(entry, size.max(given))
+        let before = self.lent_size(here).unwrap_or(0).max(size);
+        self.interrupted.is_some_and(|interrupted| interrupted.has_cut(entry, before))
     }
 
-    /// Finds the checkpoints in which a shard looks cut. The other files would be those of another
-    /// step.
-    pub(super) fn note_cut_shards(&self, manifest: &Manifest) {
-        let shards = manifest.entries.iter().filter(|entry| is_shard(&entry.path));
-        let folders = shards.filter_map(|entry| {
-            self.interrupted?;
-            let folder = folder_of(&entry.path)?;
-            let size = self.look(&entry.path).map_or(0, |found| found.st_size.cast_unsigned());
-            self.is_shorter(&entry.path, entry, size).then(|| folder.to_vec())
-        });
-        let cut = folders.collect();
+    /// The job may have started with a file from another node that has not arrived here.
+    fn lent_size(&self, here: &[u8]) -> Option<u64> {
+        let size = |report: &RankReport| Some(report.given.find(here)?.kind.content()?.1);
+        self.state.lock().appendix.rank.as_ref().and_then(size)
+    }
+
+    /// Finds the checkpoints that a job has not finished. Their other files would be mixed with
+    /// those of another save.
+    pub(super) fn note_cut_checkpoints(&self, manifest: &Manifest) {
+        let mut cut = BTreeSet::new();
+        let mut checked = BTreeSet::new();
+        let entries = manifest.entries.iter().filter(|_| self.interrupted.is_some());
+        for entry @ Entry { path, .. } in entries.filter(|entry| is_state(&entry.path)) {
+            let Some(folder) = folder_of(path) else { continue };
+            let size = self.look(path).map_or(0, |found| found.st_size.cast_unsigned());
+            if self.is_shorter(path, entry, size)
+                || size > 0 && checked.insert(folder) && self.lacks_companion(path, manifest)
+            {
+                cut.insert(folder.to_vec());
+            }
+        }
         self.state.lock().cut = cut;
+    }
+
+    /// Whether an earlier job has saved a further file with this one, and a job that has started
+    /// without both has not written that file.
+    fn lacks_companion(&self, path: &[u8], manifest: &Manifest) -> bool {
+        let Some(Guard { index: Some(index), .. }) = &self.guard else { return false };
+        let Some((earlier, Writer::Earlier)) = self.indexed(path) else { return false };
+        let folder = split(path).0;
+        self.given(path).is_empty()
+            && index.files_in(folder).iter().any(|(other, common)| {
+                let is_companion =
+                    split(other).0 == folder && is_state(other) && !is_numbered(other);
+                is_companion && common.job == earlier.job && manifest.find(other).is_none()
+            })
     }
 
     /// Whether an entry of a running job looks cut. Only the end of the job tells whether it is.
     pub(super) fn waits_for_end(&self, path: &[u8], entry: &Entry) -> bool {
         self.guard.as_ref().is_some_and(|guard| guard.is_early)
-            && self.obstacle(path, self.look(path), entry) == Some(Kept::Longer)
+            && self.verdict(path, self.look(path).as_ref(), entry)
+                == Verdict::KeepBoth(Conflict::Cut)
     }
 
-    /// Why an entry may not get this path, at which `found` is.
-    pub(super) fn obstacle(&self, here: &[u8], found: Option<Stat>, entry: &Entry) -> Option<Kept> {
-        match found {
-            Some(found) => self.keeps(here, &found, entry),
-            None => {
-                let is_lent = |report: &RankReport| report.given.find(here).is_some();
-                let was_given = self.state.lock().appendix.rank.as_ref().is_some_and(is_lent);
-                (was_given && self.is_cut(here, entry, 0)).then_some(Kept::Longer)
-            }
-        }
-    }
-
-    /// The name that an entry with this path here gets: another one if the file there is protected.
-    /// `None` if it is here under such a name.
+    /// The name that an entry with this path here gets. `None` if the entry is here under a name
+    /// that the job may not change.
     pub(super) fn free_name(
         &self,
         folder: &OwnedFd,
@@ -250,23 +287,30 @@ impl Destination {
     ) -> Option<Vec<u8>> {
         let (above, name) = split(path);
         let Some(Guard { suffix, .. }) = &self.guard else { return Some(name.to_vec()) };
-        let mut free = name.to_vec();
-        for number in 1.. {
+        // The user may edit the second version, too.
+        for free in std::iter::once(name.to_vec()).chain(numbered(name, suffix.clone())) {
             let found = statat(folder, free.as_slice(), AtFlags::SYMLINK_NOFOLLOW).ok();
-            let Some(why) = self.obstacle(&join(above, &free), found, entry) else { break };
-            if self.has(folder, &free, &entry.kind) {
+            let verdict = self.verdict(&join(above, &free), found.as_ref(), entry);
+            let Verdict::KeepBoth(conflict) = verdict else { return Some(free) };
+            if found.is_some() && self.holds_at(&join(above, &free), entry) {
                 return None;
             }
-            tracing::debug!(path = ?String::from_utf8_lossy(path), reason = ?why, "kept the local file");
-            free = [name, b".", suffix.as_bytes()].concat();
-            match number {
-                1 => _ = self.state.lock().kept.insert(path.to_vec(), why),
-                // The user may edit that one, too.
-                _ => free.extend(format!("-{number}").bytes()),
+
+            tracing::debug!(path = ?String::from_utf8_lossy(path), ?conflict, "kept the local file");
+            if free == name {
+                self.state.lock().kept.insert(path.to_vec(), conflict);
             }
         }
-        Some(free)
+        None
     }
+}
+
+/// `NAME.SUFFIX`, `NAME.SUFFIX-2`, and so on.
+fn numbered(name: &[u8], suffix: String) -> impl Iterator<Item = Vec<u8>> {
+    (1..).map(move |number: u64| {
+        let count = if number == 1 { String::new() } else { format!("-{number}") };
+        [name, b".", suffix.as_bytes(), count.as_bytes()].concat()
+    })
 }
 
 /// The hash and the size of a file, or of the target of a link.

@@ -5,10 +5,11 @@ use std::io;
 
 use rustix::fs::symlinkat;
 
-use super::{Admission, Destination, explain, set_time};
+use super::{Destination, explain, set_time};
 use crate::best_effort;
 use crate::model::files::{Entry, Kind, Manifest, split, stays_inside};
 use crate::model::folder::resolve;
+use crate::results::scope::Scope;
 
 impl Destination {
     /// Creates the links of a manifest, and the folders without files.
@@ -16,13 +17,13 @@ impl Destination {
         // The job may have removed those of the last transfer.
         self.state.lock().refused.clear();
         let mut parents = BTreeSet::new();
-        if self.admission() != Admission::All {
+        if self.scope() != Scope::Named {
             parents.extend(manifest.entries.iter().map(|entry| split(&entry.path).0));
         }
         for entry @ Entry { path, kind, .. } in &manifest.entries {
             let to = match kind {
                 Kind::File { .. } => continue,
-                // A folder appears with its first file, and all its files may be withheld.
+                // A folder appears with its first file, and all its files may stay on their node.
                 Kind::Folder if parents.contains(path.as_slice()) => continue,
                 _ if !self.admits(entry) => continue,
                 Kind::Link(to) => to,

@@ -11,12 +11,13 @@ use rustix::fs::{AtFlags, FileType, chownat, statat, unlinkat};
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteBuf, Bytes};
 
-use super::{Admission, Destination, State, content_of, permissions, set_time};
+use super::{Destination, State, content_of, permissions, set_time};
 use crate::content::checkpoint::letters;
 use crate::content::collect::may_be_needed;
-use crate::fs::stamp::FileTime;
+use crate::fs::stamp::{FileTime, Stamp};
 use crate::model::cbor;
 use crate::model::files::{Entry, Kind, Manifest, database_of, join, split};
+use crate::results::scope::Scope;
 use crate::runtime::modified;
 
 /// One of these files, as it was written.
@@ -107,7 +108,8 @@ impl Destination {
             // does not remove it.
             let _ = chownat(folder, split(&here).1, None, None, AtFlags::SYMLINK_NOFOLLOW);
             if name.is_some() || !self.state.lock().kept.contains_key(path) {
-                self.set_common(&here, content_of(&entry.kind), None);
+                let stamp = self.look(&here).map(|found| Stamp::from(&found).version());
+                self.set_common(&here, content_of(&entry.kind), stamp);
             }
         }
         Ok(())
@@ -115,7 +117,7 @@ impl Destination {
 
     /// Removes files that have become folders, or whose folders have become files.
     pub(super) fn make_way(&self, manifest: &Manifest) {
-        if self.admission() == Admission::OnlyNew {
+        if self.scope() == Scope::Plain {
             return;
         }
         let is_file = |path: &[u8]| manifest.find(path).is_some_and(|it| it.kind != Kind::Folder);
@@ -176,6 +178,15 @@ impl Destination {
         deleted
     }
 
+    /// Whether a path has an earlier download of this job whose successor has arrived, as `step-9`
+    /// is that of `step-8`.
+    pub(crate) fn is_rotated(&self) -> impl Fn(&[u8]) -> bool {
+        let (latest, left) = self.latest();
+        let arrived = latest.entries.iter().filter(|it| !left.contains_key(it.path.as_slice()));
+        let series: BTreeSet<Vec<u8>> = arrived.map(|entry| letters(&entry.path)).collect();
+        move |path| self.is_own(path) && series.contains(&letters(path))
+    }
+
     /// What successful commands have deleted, in a folder in which others may have failed.
     pub(crate) fn confirmed_deletions(&self, left_out: &[(ByteBuf, String)]) -> BTreeSet<Vec<u8>> {
         let state = self.state.lock();
@@ -204,7 +215,7 @@ impl Destination {
     fn remove_each(&self, files: &BTreeSet<Vec<u8>>, manifest: &Manifest) {
         // What is in a folder comes before the folder.
         for here in files.iter().rev().filter(|_| self.guard.is_some()) {
-            if self.is_superseded(here) || self.refuses_deletion(here) {
+            if self.is_superseded(here) || !self.admits_deletion(here) {
                 continue;
             }
             // What cannot be removed stays, such as a folder with other files.
@@ -234,7 +245,7 @@ impl Destination {
             }
             // It leads to the disk that the user has chosen for the results.
             FileType::Symlink if self.selection.names(path) => {}
-            _ if self.protection(path, &found).is_some() => {}
+            _ if !self.may_delete(path, &found) => {}
             _ => {
                 unlinkat(&folder, name, AtFlags::empty())?;
                 let mut state = self.state.lock();

@@ -8,11 +8,11 @@ use super::*;
 use crate::content::FetchError;
 use crate::content::{Request, Serve, Source, hash};
 use crate::fs::lane::Lane;
-use crate::fs::stamp::file_time;
 use crate::model::cbor;
 use crate::model::stream::Frame;
 use crate::model::transfer::ToFetcher;
 use crate::model::transfer::ToSource;
+use crate::results::index::IndexedJob;
 use crate::wire::stream::{StreamError, pipe, split as split_stream};
 
 struct Place {
@@ -44,6 +44,13 @@ fn open(folder: &Path) -> OwnedFd {
 fn destination(folder: &Path, patterns: &[&str]) -> Destination {
     let patterns: Vec<String> = patterns.iter().map(|it| (*it).to_owned()).collect();
     Destination::new(open(folder), Selection::new(&patterns).unwrap())
+}
+
+/// For a job that has started with these files.
+fn given(files: &[(&str, &str)]) -> Guard {
+    let given = files.iter().map(|(path, text)| (ByteBuf::from(*path), hash(text.as_bytes())));
+    let job = IndexedJob { given: given.collect(), ..IndexedJob::default() };
+    Guard { job: job.into(), suffix: "job-812".into(), attempt: 1, ..Guard::default() }
 }
 
 fn all_of(folder: &Path) -> (FileHash, Serve) {
@@ -93,22 +100,14 @@ async fn what_was_changed_here_is_never_replaced() {
     let place = place(&files);
     let to = |name: &str| place.to.join(name);
     fs::write(to("a"), "before").unwrap();
-    let since = loop {
-        // The clock of a file system has steps of some milliseconds.
-        let now = file_time(&open(&place.to)).unwrap();
-        if now > Stamp::from(&statat(open(&place.to), "a", AtFlags::empty()).unwrap()).changed_at()
-        {
-            break now;
-        }
-    };
     fs::write(to("b"), "mine").unwrap();
     fs::write(to("same"), "same").unwrap();
-    let guard = Guard { since, suffix: "job-812".into(), attempt: 1, ..Guard::default() };
+    let guard = given(&[("a", "before"), ("b", "before")]);
     let all = destination(&place.to, &[""]).guard(guard);
     send(&all_of(&place.from), &all).await.unwrap();
     let receipt = all.take_receipt();
     assert_eq!((receipt.files, receipt.bytes), (3, 9));
-    assert_eq!(receipt.beside, [("b.job-812".to_owned(), Kept::Changed)]);
+    assert_eq!(receipt.beside, [("b.job-812".to_owned(), Conflict::Changed)]);
     let now = ["a", "b", "b.job-812", "in/c"].map(|name| read(to(name)));
     assert_eq!(now, ["new", "mine", "new", "new"]);
     // While the job runs, its files come again and again.
@@ -137,7 +136,7 @@ async fn a_repeated_delivery_leaves_nothing_behind() {
     fs::create_dir(place.to.join("runs")).unwrap();
     fs::write(place.to.join("runs/.gpuvine-job-812-1-0"), "half").unwrap();
     fs::write(place.to.join("runs/.gpuvine-job-8-1-0"), "of another job").unwrap();
-    let guard = Guard { since: (0, 0), suffix: "job-812".into(), attempt: 1, ..Guard::default() };
+    let guard = given(&[]);
     let mut to = destination(&place.to, &["runs"]).guard(guard);
     let kind = Kind::File { hash: hash(b"new"), size: 3, executable: false, private: false };
     let entry = Entry::new(b"runs/a", kind);
@@ -299,8 +298,7 @@ async fn only_files_are_replaced() {
     let refused = send(&all_of(&place.from), &copied()).await.unwrap_err().to_string();
     assert!(refused.contains("cannot write a: there is a device"), "{refused}");
     // Results of a job never fail for that.
-    let guard =
-        Guard { since: (i64::MAX, 0), suffix: "job-812".into(), attempt: 1, ..Guard::default() };
+    let guard = given(&[("a", "old")]);
     send(&all_of(&place.from), &copied().guard(guard)).await.unwrap();
     assert_eq!(read(place.to.join("a.job-812")), "new");
     assert!(fs::read(place.to.join("a")).is_err() && read(place.to.join("other")) == "mine");
@@ -357,8 +355,8 @@ async fn only_the_new_bytes_of_a_file_that_has_grown_are_sent() {
         fs::write(place.to.join(name), "12345").unwrap();
     }
     let mut reader = File::open(place.to.join("grown")).unwrap();
-    let to =
-        destination(&place.to, &[""]).guard(Guard { since: (i64::MAX, 0), ..Guard::default() });
+    let guard = given(&[("grown", "12345"), ("rewritten", "12345")]);
+    let to = destination(&place.to, &[""]).guard(guard);
     let (hash, serve) = all_of(&place.from);
     let (near, far) = pipe();
     let mut near = split_stream(near);

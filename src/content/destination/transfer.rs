@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_bytes::ByteBuf;
 
-use super::{Admission, Destination, check_room};
+use super::{Destination, Guard, check_room};
 use crate::content::checkpoint::{LARGE_FILE, folder_of, is_pointer};
 use crate::content::fetch::{FetchError, manifest, receive_all, tell_end, while_wanted};
 use crate::content::incoming::Incoming;
@@ -13,9 +13,7 @@ use crate::content::whole::Interrupted;
 use crate::content::{Appendix, Listing, PrivateFolders};
 use crate::fs::lane::Lane;
 use crate::fs::space::Space;
-use crate::model::compat::sentences::Sentence;
 use crate::model::files::{Entry, FileHash, Manifest};
-use crate::model::results::{NEW_BYTES_MAX, NEW_FILES_MAX};
 use crate::model::text::printable_bytes;
 use crate::model::transfer::ToSource;
 use crate::wire::stream::Ends;
@@ -53,6 +51,7 @@ impl Destination {
         };
         let asked = Arc::new(());
         let this = Self { wanted: Some(Arc::downgrade(&asked)), ..self.expecting(&listing)? };
+        let this = this.beginning(&manifest, ends, disk).await?;
 
         let has_passes = self.guard.as_ref().is_some_and(|guard| !guard.is_backup);
         if has_passes && manifest.entries.iter().any(is_large) {
@@ -73,6 +72,7 @@ impl Destination {
         }
 
         self.state.lock().latest = Arc::clone(&manifest);
+        self.state.lock().left_on_node = Arc::clone(&this.left_on_node);
         let finish = move || {
             // Another transfer may have had one of them until now.
             this.remove_begun(&manifest);
@@ -97,6 +97,7 @@ impl Destination {
         let listing = Listing::receive(ends, disk).await?;
         let manifest = &listing.manifest;
         let this = Self { left: Default::default(), ..self.expecting(&listing)? };
+        let this = this.beginning(manifest, ends, disk).await?;
         this.postponing(large_and_related(manifest)).pass(manifest, ends, disk).await?;
 
         // The beginning of a log stays useful.
@@ -111,8 +112,6 @@ impl Destination {
     /// Checks a listing, and returns the destination for its files.
     pub(super) fn expecting(&self, listing: &Listing) -> Result<Self, FetchError> {
         self.selection.check(&listing.manifest)?;
-        self.check_amount(&listing.manifest)?;
-        self.note_environments(&listing.manifest);
         let mut state = self.state.lock();
         state.appendix.clone_from(&listing.appendix);
         state.private_folders = listing.private_folders.renamed(|path| self.local(path));
@@ -123,14 +122,22 @@ impl Destination {
         Ok(Self { interrupted, ..self.clone() })
     }
 
-    /// A node keeps to the limit on bytes by itself, unless it lies.
-    fn check_amount(&self, manifest: &Manifest) -> Result<(), FetchError> {
-        let is_too_much =
-            manifest.entries.len() > NEW_FILES_MAX || manifest.bytes() > NEW_BYTES_MAX;
-        if is_too_much && self.admission() == Admission::OnlyNew {
-            return Err(FetchError::Refused(Sentence::TooLarge.with("too many bytes or names")));
-        }
-        Ok(())
+    /// Notes that results are coming, and finds those that do not come.
+    async fn beginning(
+        self,
+        manifest: &Arc<Manifest>,
+        ends: &mut Ends,
+        disk: &Lane,
+    ) -> Result<Self, FetchError> {
+        let manifest = Arc::clone(manifest);
+        let begin = disk.run(move || {
+            if let Some(Guard { index: Some(index), job, is_pulled: false, .. }) = &self.guard {
+                index.add_if_new(job);
+            }
+            self.note_cut_checkpoints(&manifest);
+            Ok(self.sorting(&manifest))
+        });
+        Ok(while_wanted(&mut ends.0, begin).await??)
     }
 
     fn postponing(&self, paths: BTreeSet<ByteBuf>) -> Self {
@@ -144,13 +151,13 @@ impl Destination {
         ends: &mut Ends,
         disk: &Lane,
     ) -> Result<(), FetchError> {
-        self.note_cut_shards(manifest);
         self.append_all(manifest, ends, disk).await?;
 
         let target = self.clone();
         let manifest = Arc::clone(manifest);
         let prepare = move || {
-            let incoming = Incoming::new(target, manifest)?;
+            let mut incoming = Incoming::new(target, manifest)?;
+            incoming.awaits_flush = incoming.target.guard.is_some();
             // The beginning of an outdated version may take the room of the new one.
             if incoming
                 .target
@@ -164,7 +171,12 @@ impl Destination {
         };
         let incoming = while_wanted(&mut ends.0, disk.run(prepare)).await??;
         self.state.lock().unplaced = None;
-        receive_all(incoming, ends, disk, &self.left).await?;
+        let target = incoming.target.clone();
+        let received = receive_all(incoming, ends, disk, &self.left).await;
+        // The files that are complete get their names, also if the connection was lost.
+        let placed = disk.run(move || target.place_ready()).await;
+        received?;
+        placed?;
 
         // Otherwise the older checkpoint could be deleted without a successor.
         let Some(path) = self.state.lock().unplaced.take() else { return Ok(()) };

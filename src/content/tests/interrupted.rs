@@ -4,6 +4,7 @@ use tokio::io::AsyncReadExt as _;
 
 use super::*;
 use crate::model::folder::FromFolder;
+use crate::results::index::IndexedJob;
 
 const MB: u64 = 1_000_000;
 
@@ -11,6 +12,12 @@ fn content(megabytes: u64) -> Vec<u8> {
     let mut bytes = vec![0; (megabytes * MB) as usize];
     blake3::Hasher::new().update(&megabytes.to_be_bytes()).finalize_xof().fill(&mut bytes);
     bytes
+}
+
+/// For a job that has started with this file.
+fn given(path: &str, content: &[u8]) -> Guard {
+    let given = [(path.as_bytes().to_vec().into(), hash(content))].into();
+    Guard { job: IndexedJob { given, ..IndexedJob::default() }.into(), ..Guard::default() }
 }
 
 /// Fetches over a stream that ends after so many megabytes. Returns how many were asked for,
@@ -65,12 +72,7 @@ async fn a_result_continues_unless_its_beginning_was_tampered_with() {
         }
         // `run` names a job by its number, and `pull` by its id.
         let fetch = async |suffix: &str, ends: &mut Ends| {
-            let guard = Guard {
-                since: (i64::MAX, 0),
-                suffix: suffix.into(),
-                attempt: 1,
-                ..Guard::default()
-            };
+            let guard = Guard { suffix: suffix.into(), ..given("001", &whole[..here as usize]) };
             let all = Selection::new(&[String::new()]).unwrap();
             let destination = Destination::new(File::open(&to).unwrap().into(), all).guard(guard);
             destination.fetch(hash, ends, &serve.disk).await
@@ -155,7 +157,7 @@ async fn a_cut_leaves_the_old_checkpoint_or_backup_whole_and_keeps_the_finished_
         let (hash, serve) = files(&place.source, &[b"new", &content(3), &content(4), &content(9)]);
         fs::write(to.path().join("000"), "old").unwrap();
         let fetch = async |ends: &mut Ends| {
-            let guard = Guard { since: (i64::MAX, 0), is_backup, ..Guard::default() };
+            let guard = Guard { is_backup, ..given("000", b"old") };
             let top = File::open(&to).unwrap().into();
             let destination = Destination::new(top, Selection::everything()).guard(guard);
             destination.fetch(hash, ends, &serve.disk).await
@@ -176,7 +178,7 @@ async fn metrics_come_before_a_checkpoint_and_its_pointer_after_it() {
     let place = place();
     let to = tempfile::tempdir().unwrap();
     let read = |path| fs::read_to_string(to.path().join(path)).ok();
-    let guard = Guard { since: (i64::MAX, 0), is_early: true, ..Guard::default() };
+    let guard = Guard { is_early: true, ..Guard::default() };
     let top = File::open(&to).unwrap().into();
     let destination = Destination::new(top, Selection::everything()).guard(guard);
     let model = content(9);

@@ -70,6 +70,9 @@ impl Found {
         if delivered.all {
             return Some(Left::Files);
         }
+        if delivered.has_kept {
+            return Some(Left::NamedFiles);
+        }
         let folder = WorkFolder::open(files.folder(self.task), None).ok()?;
         let is_all = folder.is_none_or(|folder| unnamed_files(&folder, &keeping).is_empty());
         Some(if is_all { Left::Files } else { Left::NamedFiles })

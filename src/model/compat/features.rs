@@ -221,6 +221,8 @@ pub(crate) struct Release(u32, u32);
 impl Release {
     pub(crate) const V0_2: Self = Self(0, 2);
     pub(crate) const V0_4: Self = Self(0, 4);
+    #[cfg(feature = "daemon")]
+    pub(crate) const V0_5: Self = Self(0, 5);
 
     /// Reads a version such as `0.2.1`. Any other text, such as the simulator's, counts as the
     /// latest version.

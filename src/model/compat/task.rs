@@ -56,6 +56,9 @@ pub(crate) struct TaskOptions {
     /// them.
     #[serde(skip_serializing_if = "cbor::is_default")]
     pub(crate) names_leftovers: bool,
+    /// The places of the data whose changes are results, because no option has called it data.
+    #[serde(skip_serializing_if = "cbor::is_default")]
+    pub(crate) kept_data: Vec<ByteBuf>,
     /// The variables of Slurm that the task does not get, because its code tests for them.
     #[serde(skip_serializing_if = "cbor::is_default")]
     pub(crate) unset_variables: Vec<String>,

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use super::copies::Project;
+use super::data_layers;
 use super::task_folders::{SCRATCH, WORK, remove};
 
 /// How the names of mirrors begin among the scratch folders of a task.
@@ -13,15 +14,24 @@ pub(crate) const MIRROR: &str = "mirror";
 /// How their names begin in the project.
 pub(crate) const RESCUED: &str = "beside-project";
 
-/// Moves each mirror that has data into the project. The task must have no processes or mounts.
+/// Moves each mirror that has data, and each kept layer over data, into the project.
+/// The task must have no processes or mounts.
 pub(crate) fn rescue(task: &Path) -> io::Result<()> {
     entries(&task.join(SCRATCH)).try_for_each(|mirror| rescue_one(task, &mirror))
+}
+
+/// The same for the layers alone.
+#[cfg(target_os = "linux")]
+pub(crate) fn rescue_layers(task: &Path) -> io::Result<()> {
+    let is_mirror = |path: &PathBuf| path.to_string_lossy().contains(&format!("/{MIRROR}"));
+    let mut layers = entries(&task.join(SCRATCH)).filter(|path| !is_mirror(path));
+    layers.try_for_each(|layer| rescue_one(task, &layer))
 }
 
 /// The same for one of the task's scratch folders.
 pub(crate) fn rescue_one(task: &Path, mirror: &Path) -> io::Result<()> {
     let name = mirror.file_name().unwrap_or_default().to_string_lossy();
-    if !name.starts_with(MIRROR) {
+    if !name.starts_with(MIRROR) && data_layers::keep(task, mirror)? {
         return Ok(());
     }
     let (written, mount_points): (Vec<_>, Vec<_>) =

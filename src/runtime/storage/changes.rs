@@ -15,17 +15,11 @@ use super::change_records::ChangeRecord;
 use super::copies::{Copies, GIT, Placed, Replaced};
 use crate::best_effort;
 use crate::fs::below::open_below;
+use crate::fs::kinds::is_tool_cache;
 use crate::fs::stamp::{UNFINISHED, is_folder};
 use crate::model::cbor;
 use crate::model::files::{BYTECODE, ENTRIES_MAX, MANIFEST_MAX, Manifest, split};
 use crate::runtime::environment::team::HOST_FILE;
-
-/// The caches that tools write into a project.
-const TOOL_CACHES: [&str; 5] =
-    [BYTECODE, ".ipynb_checkpoints", ".mypy_cache", ".pytest_cache", ".ruff_cache"];
-
-/// How the files with the outcomes of Python calls begin. The Python package fetches them itself.
-const CALL_OUTCOME: &[u8] = b".call-result-";
 
 /// Two requests at once would lose each other's served paths.
 static NOTING: Mutex<()> = Mutex::new(());
@@ -92,11 +86,7 @@ impl TaskChanges {
     /// Whether nobody would miss a path. It is a result only if `--out` names it.
     pub(super) fn is_minor(&self, path: &[u8]) -> bool {
         let name = split(path).1;
-        name == GIT
-            || TOOL_CACHES.iter().any(|cache| name == cache.as_bytes())
-            || name.ends_with(b".egg-info")
-            || name.starts_with(CALL_OUTCOME)
-            || self.copies.is_none() && path == HOST_FILE.as_bytes()
+        name == GIT || is_tool_cache(name) || self.copies.is_none() && path == HOST_FILE.as_bytes()
     }
 
     /// The paths that the job was given and has deleted, of those that are `asked`.
@@ -133,7 +123,7 @@ impl TaskChanges {
         paths.filter_map(|path| Some((path.clone(), given(path)?))).collect()
     }
 
-    pub(super) fn served(&self) -> BTreeSet<ByteBuf> {
+    pub(crate) fn served(&self) -> BTreeSet<ByteBuf> {
         ChangeRecord::Served.load_or_default(&self.folder)
     }
 

@@ -118,7 +118,7 @@ pub(crate) struct Copies {
     /// What each entry is. Empty in lists of earlier versions.
     #[serde(default)]
     given: Vec<Given>,
-    /// The paths that earlier attempts have deleted.
+    /// The paths that earlier attempts have deleted, and the deleted files of inferred data.
     #[serde(default)]
     pub(crate) removed_before: Vec<ByteBuf>,
     /// The folders that earlier attempts have made. They are results, even if they are empty.
@@ -346,6 +346,7 @@ impl Copies {
         self.clear(top, &unchanged.remove(&b""[..]).unwrap_or_default(), spare);
         let changed = self.entries.iter().zip(is_replaced).filter(|it| it.1).map(|(it, _)| &it.0);
         let paths = changed.filter(|it| !is_in_or_at(it, GIT)).chain(&self.removed_before);
+        let paths = paths.chain(self.replaced_before.keys().filter(|path| !self.has(path)));
         paths.filter_map(|path| Some((path.clone(), self.content_at(path)?))).collect()
     }
 

@@ -1,6 +1,6 @@
 //! Names the files that a task has written where no download finds them: in its `/tmp`, beside its
-//! project, in its home and among its data. What its command names in `/tmp` is moved into its
-//! project.
+//! project, in its home and among its data. What is named of its `/tmp` is moved into its
+//! project, so that `gpuvine pull` brings it.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use bytesize::ByteSize;
-use rustix::fs::{FileType, Mode, mkdirat, renameat};
+use rustix::fs::{AtFlags, FileType, Mode, mkdirat, renameat, statat};
 
 use super::outside::names_path;
 use super::sandbox::Sandbox;
@@ -24,10 +24,14 @@ use crate::model::text::{printable, printable_bytes};
 use crate::runtime::protocol::Start;
 use crate::runtime::storage::beside_project::RESCUED;
 use crate::runtime::storage::copies::Project;
-use crate::runtime::storage::task_folders::{SCRATCH, SHORT_PATHS, TEMPORARY, WORK};
+use crate::runtime::storage::data_layers;
+use crate::runtime::storage::task_folders::{SHORT_PATHS, TEMPORARY, WORK};
 
-/// The folder in the project that gets what a command has named in its `/tmp`.
+/// The folder in the project that gets such files of `/tmp`.
 pub(crate) const FROM_TEMPORARY: &str = "job-tmp";
+
+/// Most such folders in one project.
+const FOLDERS_MAX: usize = 1_000;
 
 /// Smaller files in `/tmp` are named only if they have weights.
 const LARGE: u64 = 8_000_000;
@@ -59,10 +63,9 @@ pub(super) fn collect(
             continue;
         };
 
-        let fate = if is_named && keep(start, &name).is_ok() {
-            format!("`gpuvine pull --all` gets it as {FROM_TEMPORARY}/{file}")
-        } else {
-            "it is deleted with the job's /tmp".to_owned()
+        let fate = match keep(start, &name) {
+            Ok(folder) => format!("`gpuvine pull --all` gets it as {folder}/{file}"),
+            Err(_) => "it is deleted with the job's /tmp".to_owned(),
         };
         let option = ShellCommand::new("--out").arg(OsStr::from_bytes(&path));
         messages.push(format!(
@@ -98,8 +101,9 @@ pub(super) fn collect(
 
     let is_no_build = |path: &[u8], _, _| !is_code(path) && !ancestors(path).any(is_built);
     for (number, data) in start.data.iter().enumerate() {
-        let written = Path::new(SCRATCH).join(format!("data.{number}"));
-        if let Some((file, size)) = largest(&written, None, &is_no_build) {
+        if !start.command.options().kept_data.contains(&data.at)
+            && let Some((file, size)) = largest(&data_layers::upper(number), None, &is_no_build)
+        {
             messages.push(format!(
                 "the job has written {file} ({size}) into its data {}, so the file is deleted; to \
                  keep it, name that directory with --out",
@@ -143,14 +147,26 @@ fn largest(
 }
 
 /// Moves an entry of the task's `/tmp` into its project, without following any link of the task.
-fn keep(start: &Start, name: &OsStr) -> io::Result<()> {
+/// Returns the folder that has it.
+fn keep(start: &Start, name: &OsStr) -> io::Result<String> {
     let task: OwnedFd = File::open(".")?.into();
     let project = open_below(&task, Project::place(WORK.as_ref()).as_os_str().as_bytes())?;
-    // The folder exists if an earlier entry was moved.
-    let _ = mkdirat(&project, FROM_TEMPORARY, Mode::from_raw_mode(0o755));
-    let kept = open_below(&project, FROM_TEMPORARY.as_bytes())?;
-    if let Some(account) = &start.account {
-        std::os::unix::fs::fchown(&kept, Some(account.uid), Some(account.gid))?;
+    // The project may have the same entry of an earlier job.
+    for number in 1..=FOLDERS_MAX {
+        let suffix = if number == 1 { String::new() } else { format!("-{number}") };
+        let folder = format!("{FROM_TEMPORARY}{suffix}");
+        // The folder exists if an earlier entry was moved.
+        let _ = mkdirat(&project, &folder, Mode::from_raw_mode(0o755));
+        let Ok(kept) = open_below(&project, folder.as_bytes()) else { continue };
+        if statat(&kept, name, AtFlags::SYMLINK_NOFOLLOW).is_ok() {
+            continue;
+        }
+
+        if let Some(account) = &start.account {
+            std::os::unix::fs::fchown(&kept, Some(account.uid), Some(account.gid))?;
+        }
+        renameat(open_below(&task, TEMPORARY.as_bytes())?, name, kept, name)?;
+        return Ok(folder);
     }
-    Ok(renameat(open_below(&task, TEMPORARY.as_bytes())?, name, kept, name)?)
+    Err(io::ErrorKind::AlreadyExists.into())
 }

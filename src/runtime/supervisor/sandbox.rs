@@ -56,6 +56,7 @@ use crate::runtime::os::programs::shown_program;
 use crate::runtime::protocol::Start;
 use crate::runtime::storage::beside_project;
 use crate::runtime::storage::copies::Project;
+use crate::runtime::storage::data_layers::KeptLayer;
 use crate::runtime::storage::task_folders::{SCRATCH, TEMPORARY, WORK, remove};
 use crate::runtime::storage::task_state::make_dir;
 
@@ -237,6 +238,9 @@ impl Sandbox {
             let account = start.account.as_ref();
             if data.is_tool() || overlay::mount_writable(&from, &place, number, account).is_err() {
                 mount_read_only(&from, &place)?;
+            } else if start.command.options().kept_data.contains(&data.at) {
+                let lower = from.as_os_str().as_bytes().to_vec().into();
+                KeptLayer { at: data.at.clone(), lower }.save(number)?;
             }
         }
         for live in &start.live {
@@ -346,6 +350,7 @@ impl Sandbox {
         if kept.is_err() {
             beside_project::rescue(Path::new("."))?;
         }
+        beside_project::rescue_layers(Path::new("."))?;
         // The daemon tries again when it archives the task.
         let _ = remove(Path::new(SCRATCH));
         kept

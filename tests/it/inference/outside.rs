@@ -9,18 +9,18 @@ use super::succeeds;
 use crate::isolation::each_kind;
 use crate::live::mesh::Mesh;
 use crate::results::{gpuvine, project, read};
-use crate::support::{call, code, mesh, mesh_of_users, skipped, text};
+use crate::support::{call, mesh, mesh_of_users, skipped, text};
 
 const COUNT: &str = "mkdir -p $2; step=$(cat $2/step 2>&-); echo $((step + 1)) > $2/step";
 
 /// Gives a folder to the account that owns the mesh. Under root, that account runs the commands.
-fn give_to_user(mesh: &Mesh, folder: &Path) {
+pub(crate) fn give_to_user(mesh: &Mesh, folder: &Path) {
     let mut chown = Command::new("chown");
     chown.arg("-R").arg("--reference").arg(mesh.root()).arg(folder);
     assert!(chown.status().unwrap().success());
 }
 
-fn users_project(mesh: &Mesh, script: &str) -> PathBuf {
+pub(crate) fn users_project(mesh: &Mesh, script: &str) -> PathBuf {
     let root = project(mesh, &[("train.sh", script)]);
     give_to_user(mesh, &root);
     root
@@ -110,8 +110,7 @@ async fn a_checkpoint_in_the_tmp_of_a_job_is_named() {
 
         let line = "run -G0 -J first sh train.sh --workdir /tmp/gpuvine-workdir";
         let (_, told) = succeeds(alpha, &root, line).await;
-        assert!(told.contains("/tmp/last.ckpt (2 B); it is deleted"), "{told}");
-        assert!(told.contains("`gpuvine pull --all` gets it"), "{told}");
+        assert!(told.contains("/tmp/last.ckpt (2 B); `gpuvine pull --all` gets it"), "{told}");
         succeeds(alpha, &root, "pull --all first").await;
         assert_eq!(read(root.join("job-tmp/gpuvine-workdir/step")), "1\n");
     })
@@ -144,20 +143,6 @@ async fn a_single_ignored_file_is_data() {
     let (printed, _) = succeeds(&mesh.nodes[0], &root, "run -G0 --data in/a.zip sh train.sh").await;
     assert_eq!(printed, "zipa.zip\nc\n");
     mesh.stop().await.unwrap();
-}
-
-#[deadline::test]
-async fn what_a_job_writes_into_inferred_data_is_named() {
-    each_kind(async |mesh| {
-        let root = users_project(mesh, "echo 1 > $2/clean.csv");
-        let data = crate::files::project(mesh, "datasets", &[("raw.csv", "")]);
-        let line = format!("run -G0 --auto sh train.sh --data-dir {}", data.display());
-        let output = gpuvine(&mesh.nodes[0], &root, &line.split(' ').collect::<Vec<_>>()).await;
-        // Without overlays, data is read-only.
-        let told = text(&output.stderr);
-        assert!(code(&output) != 0 || told.contains("clean.csv (2 B) into its data"), "{told}");
-    })
-    .await;
 }
 
 #[deadline::test]

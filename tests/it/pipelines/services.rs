@@ -126,6 +126,25 @@ async fn the_other_machine_of_a_user_is_told_where_a_stopped_service_has_its_dat
 
 #[deadline::test]
 #[ignore = "slow"]
+async fn the_backup_of_a_stopped_service_lacks_what_the_service_has_deleted() {
+    if !on_all_nodes("python3") {
+        return skipped("a test of a service: it needs python3 in /usr/local/bin or /usr/bin");
+    }
+    let desk = Desk::with_desktop(&SERVER).await;
+    let serve = |first: &str| format!("{SERVE} --out-shared pg -- sh -c '{first}; exec sh db.sh'");
+    let pull = desk.on_desktop("mkdir -p ../other; cd ../other; gpuvine pull db --to backup");
+    desk.run(&serve("mkdir -p pg; echo old > pg/old")).await;
+    desk.run(&desk.on_desktop("until gpuvine services | grep -q ready; do sleep 0.1; done")).await;
+    desk.run(&pull).await;
+
+    desk.run(&format!("{}; gpuvine services stop db", serve("rm pg/old"))).await;
+    let told = desk.run(&pull).await;
+    assert_eq!(desk.run("cd ../other/backup/pg; ls; cat rows").await, "rows\nrow\nrow\n", "{told}");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
 async fn a_backup_is_updated_after_chmod_and_fails_after_damage() {
     let Some(desk) = asleep().await else { return };
     let pull = "gpuvine pull db --to ../copy";

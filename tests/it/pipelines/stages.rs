@@ -77,7 +77,7 @@ async fn an_edit_after_the_end_of_a_job_replaces_its_result() {
     let desk = Desk::new(&[]).await;
     let submit = "gpuvine submit -J a -- sh -c 'echo job >code; head -c 5000000 /dev/zero >big'";
     let submitted = desk.run(submit).await;
-    let script = "gpuvine wait -q a >/dev/null; echo edit >code; touch -d '1 second' code
+    let script = "gpuvine wait -q a >/dev/null 2>&1; echo edit >code; touch -d '1 second' code
         gpuvine run -q --after a -w alpha -- sh -c 'cat code; wc -c <big'
         gpuvine run -q --after a -w beta -- sh -c 'wc -c <big'";
     let notice = "gpuvine: starting with your code, which is newer than that of job";

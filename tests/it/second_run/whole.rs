@@ -82,9 +82,9 @@ async fn a_job_that_dies_while_it_saves_leaves_the_good_file() {
     let output = run(&mesh.nodes[0], &root, &OUT, script).await;
     let told = text(&output.stderr);
     assert!(told.contains("kept your runs/model, because the job seems to have ended"), "{told}");
-    assert_eq!(["model", "step"].map(|it| read(root.join("runs").join(it)).len()), [9_000, 1]);
+    assert_eq!(["model", "step"].map(|it| read(root.join("runs").join(it)).len()), [9_000, 2]);
     let output = run(&mesh.nodes[0], &root, &OUT, "rm runs/*; echo 1 > runs/a.log; false").await;
-    assert_eq!((code(&output), names(root.join("runs")).len()), (1, 4));
+    assert_eq!((code(&output), names(root.join("runs")).len()), (1, 5));
     // One process dies while it saves, and the others go on for a while.
     let go_on = Fifo::new(mesh.root().join("go-on"));
     let script =

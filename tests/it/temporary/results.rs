@@ -31,7 +31,8 @@ async fn an_attached_job_brings_its_results_home() {
 
     let printed = lab.run(&format!("gpuvine run -q --out runs {WRITES}; cat runs/model")).await;
 
-    assert_eq!(printed, "out\npod\nerr\n");
+    assert!(printed.starts_with("out\npod\nerr\n"), "{printed}");
+    has(&printed, "the job has written notes on its node");
 }
 
 #[deadline::test]

@@ -1,69 +1,74 @@
 //! Ends a session with the results of its job.
 
-use super::Session;
-use crate::api::client::Client;
-use crate::api::{Code, JobView};
-use crate::cli::exit::Exit;
-use crate::cli::output::Printer;
+use super::{Session, interrupted};
+use crate::api::JobStatus;
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::pull;
 use crate::client::pipeline::arrival::Returning;
-use crate::client::progress::Notice;
-use crate::client::results::Received;
-use crate::client::results::unnamed::tell_left_files;
+use crate::client::progress::{Notice, Progress as _};
+use crate::model::time::Duration;
+use crate::results::scope::Scope;
+use crate::results::unnamed::tell_left_files;
 
-/// Gets the results of a job that has ended with this exit code, and tells the user.
-pub(super) async fn receive(
-    results: &Returning,
-    job: &JobView,
-    exit: Exit,
-    client: &Client,
-    printer: &Printer,
-    quiet: bool,
-) -> Exit {
-    let mut notice = Notice::new(printer, quiet);
-    let (is_all, files) = match results.receive(job, client, &mut notice).await {
-        Ok(Received { summary, notes, is_all, receipt, .. }) => {
-            let summary = (!quiet).then_some(summary);
-            summary.iter().chain(&notes).for_each(|told| printer.message(told));
-            (is_all, receipt.files)
-        }
-        Err(error) => {
-            printer.error(&error.into());
-            (false, 0)
-        }
-    };
-    if is_all {
-        client.confirm_job(job, false).await;
-    }
-    // This is a warning: the user has probably mistyped `--out`.
-    if quiet && is_all && files == 0 {
-        tell_left_files(client, &job.id, printer).await;
-    }
-    // Missing results must not look like success.
-    if !is_all && exit == Exit::Task(0) { Exit::Failed } else { exit }
-}
+const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
 
 impl Session<'_> {
-    /// Gets the new files of a job without results. Its exit code does not depend on that.
-    pub(super) async fn receive_new_files(&mut self) {
-        let ended = self.job.take().filter(|job| job.state.is_ended());
-        let Some((files, job)) = self.new_files.take().zip(ended) else { return };
-        let mut notice = Notice::new(self.printer, self.quiet);
-        let received = tokio::select! {
-            received = Box::pin(files.receive(&job, &self.client, &mut notice)) => received,
-            _ = self.signals.next() => {
-                Err(Code::Interrupted.error("the download was interrupted").into())
-            }
-        };
-        if self.quiet {
-            return;
+    /// Gets the results of a job that has ended with this exit code, and tells the user.
+    /// `is_interactive` says that the job was a shell or a notebook.
+    pub(super) async fn receive(
+        &mut self,
+        results: &Returning,
+        exit: Exit,
+        is_interactive: bool,
+    ) -> Result<Exit, Failure> {
+        // Without `--out`, the exit code does not depend on the download.
+        let is_plain = results.own.scope() == Scope::Plain;
+        let Some(job) = self.job.take().filter(|job| job.node.is_some()) else { return Ok(exit) };
+        if is_plain && (!job.state.is_ended() || job.state == JobStatus::Lost) {
+            return Ok(exit);
         }
 
-        match received {
-            Ok(lines) => lines.iter().for_each(|line| self.printer.message(line)),
+        let Self { client, printer, quiet, .. } = self;
+        let mut notice = Notice::new(*printer, *quiet);
+        let received = tokio::select! {
+            received = Box::pin(results.receive(&job, client, &mut notice)) => received,
+            signal = self.signals.next() => {
+                printer.message(&format!("the download was interrupted; to continue: gpuvine pull {}", job.id));
+                return if is_plain { Ok(exit) } else { Err(interrupted(signal)) };
+            }
+        };
+        let received = match received {
+            Ok(received) => received,
+            Err(error) if is_plain => {
+                printer.message(&error.error.message);
+                tell_left_files(client, &job.id, *printer).await;
+                return Ok(exit);
+            }
             Err(error) => {
-                self.printer.message(&error.error.message);
-                tell_left_files(&self.client, &job.id, self.printer).await;
+                printer.error(&error.into());
+                return Ok(if exit == Exit::Task(0) { Exit::Failed } else { exit });
+            }
+        };
+
+        let summary = results.own.summary(&received).filter(|_| !*quiet);
+        summary
+            .into_iter()
+            .chain(received.warnings(&job.id))
+            .for_each(|line| printer.message(&line));
+        if is_interactive
+            && !received.account.kept.is_empty()
+            && printer.can_offer()
+            && printer.offer("get these files now?", ANSWERED_WITHIN) == Some(true)
+        {
+            tokio::select! {
+                pulled = Box::pin(pull::offered(&job.id, client, printer)) => {
+                    pulled.inspect_err(|failure| printer.error(failure)).ok();
+                }
+                signal = self.signals.next() => return Err(interrupted(signal)),
             }
         }
+        // Missing results must not look like success.
+        let is_missing = !received.is_all && !is_plain;
+        Ok(if is_missing && exit == Exit::Task(0) { Exit::Failed } else { exit })
     }
 }

@@ -26,9 +26,15 @@ impl Session<'_> {
                 return;
             }
             let mut input = stdin();
-            while let Some(bytes) = input.recv().await
-                && send.send(bytes).await.is_ok()
-            {}
+            let pass_on = async {
+                while let Some(bytes) = input.recv().await
+                    && send.send(bytes).await.is_ok()
+                {}
+            };
+            tokio::select! {
+                () = pass_on => {}
+                () = send.closed() => {}
+            }
         });
         receive
     }

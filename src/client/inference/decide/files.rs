@@ -7,6 +7,7 @@ use super::Case;
 use crate::client::inference::consent::Addition;
 use crate::client::inference::decision::{Action, Decision, Reason};
 use crate::client::inference::facts::{Candidate, Contents, Location, OF_DATA, OF_RESULTS};
+use crate::client::progress::size;
 use crate::client::project::Role;
 use crate::client::project::data::Data;
 use crate::client::project::outside::{folder_for, place_for};
@@ -15,6 +16,7 @@ use crate::model::compat::task::OutsidePath;
 use crate::model::data::DATA_MAX;
 use crate::model::files::split;
 use crate::model::results::literal;
+use crate::results::limits;
 
 /// Larger data is given to a job as with `--data`, so that nodes keep it and need not copy it.
 const COPIED_BYTES_MAX: u64 = 1_000_000_000;
@@ -47,11 +49,31 @@ enum Fate {
     /// As with `--out`.
     Result,
     LeftOut(&'static str),
+    OverLimit(Limit),
 }
 
-const TOO_MUCH: Fate = Fate::LeftOut("more than gpuvine sends by itself; name it with --data");
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Limit {
+    Bytes(u64),
+    Files(usize),
+    Inputs,
+    Results,
+}
+
+impl Limit {
+    fn explain(self) -> String {
+        let (limit, option) = match self {
+            Self::Bytes(bytes) => (size(bytes), "--data"),
+            Self::Files(files) => (format!("{files} files"), "--data"),
+            Self::Inputs => (format!("{DATA_MAX} inputs"), "--data for a directory above it"),
+            Self::Results => (format!("{OUT_MAX} outside paths for results"), "--out"),
+        };
+        format!("gpuvine adds at most {limit} by itself; name it with {option}")
+    }
+}
 
 pub(super) fn decide(case: Case<'_>, decision: &mut Decision) {
+    let (bytes_max, files_max) = (limits::bytes(ALL_BYTES_MAX), limits::files(ALL_FILES_MAX));
     let mut copied = Contents::default();
     let mut sent: Vec<(&Path, Fate)> = Vec::new();
     let mut data_count = case.facts.data_count + decision.data.len();
@@ -68,15 +90,28 @@ pub(super) fn decide(case: Case<'_>, decision: &mut Decision) {
 
         let contents = candidate.contents.unwrap_or_default();
         let fate = match fate_of(candidate, case) {
-            Fate::Input if copied.bytes + contents.bytes > ALL_BYTES_MAX => TOO_MUCH,
-            Fate::Input | Fate::EarlierResult if copied.files > ALL_FILES_MAX => TOO_MUCH,
-            Fate::Data if data_count >= DATA_MAX || contents.bytes > DATA_BYTES_MAX => TOO_MUCH,
-            Fate::Result if decision.out.len() >= OUT_MAX => TOO_MUCH,
+            Fate::Input if copied.bytes + contents.bytes > bytes_max => {
+                Fate::OverLimit(Limit::Bytes(bytes_max))
+            }
+            Fate::Input | Fate::EarlierResult if copied.files > files_max => {
+                Fate::OverLimit(Limit::Files(files_max))
+            }
+            Fate::Data if data_count >= DATA_MAX => Fate::OverLimit(Limit::Inputs),
+            Fate::Data if contents.bytes > DATA_BYTES_MAX => {
+                Fate::OverLimit(Limit::Bytes(DATA_BYTES_MAX))
+            }
+            Fate::Result if decision.out.len() >= OUT_MAX => Fate::OverLimit(Limit::Results),
             fate => fate,
         };
         match fate {
             Fate::LeftOut(why) => {
                 decision.note(Reason::new(Action::LeaveOut, &candidate.name, why));
+                continue;
+            }
+            Fate::OverLimit(limit) => {
+                let is_over_limit = case.consent.allows(candidate.addition());
+                let reason = Reason::new(Action::LeaveOut, &candidate.name, limit.explain());
+                decision.note(Reason { is_over_limit, ..reason });
                 continue;
             }
             Fate::Input => copied.bytes += contents.bytes,
@@ -86,7 +121,7 @@ pub(super) fn decide(case: Case<'_>, decision: &mut Decision) {
         copied.files += usize::from(fate != Fate::Data) * contents.files;
         sent.extend(contents.is_folder.then_some((candidate.path.as_path(), fate)));
 
-        let (addition, reason) = reason_for(candidate, fate);
+        let (addition, reason) = (candidate.addition(), reason_for(candidate, fate));
         let is_applied = case.consent.allows(addition);
         decision.note(reason.with_size(candidate.contents.as_ref()).needing(addition, is_applied));
         if is_applied {
@@ -133,12 +168,15 @@ fn fate_of_ignored(candidate: &Candidate, contents: &Contents, case: Case<'_>) -
     if contents.is_folder && others.any(|other| other.path.starts_with(&candidate.path)) {
         return Fate::LeftOut("it is large, and the command names only a part of it");
     }
-    // What a job writes into data is lost, and earlier jobs may be writing there.
+    // What a job writes into data arrives only at its end, and earlier jobs may be writing there.
     let start = case.project.root.join(&case.project.folder);
     let may_be_written = candidate.seems_result() || start.starts_with(&candidate.path);
     if may_be_written && contents.is_folder || !case.options.after.is_empty() {
         return if candidate.seems_result() && candidate.option.is_none() {
-            TOO_MUCH
+            Fate::OverLimit(match contents.bytes > limits::bytes(COPIED_BYTES_MAX) {
+                true => Limit::Bytes(limits::bytes(COPIED_BYTES_MAX)),
+                false => Limit::Files(limits::files(COPIED_FILES_MAX)),
+            })
         } else {
             Fate::Input
         };
@@ -170,6 +208,13 @@ fn fate_of_outside(candidate: &Candidate, case: Case<'_>) -> Fate {
 }
 
 impl Candidate {
+    fn addition(&self) -> Addition {
+        match self.location {
+            Location::Ignored => Addition::IgnoredFiles,
+            _ => Addition::OutsidePaths,
+        }
+    }
+
     fn option_has(&self, list: &str) -> bool {
         self.option.iter().any(|option| words(option.as_bytes()).any(|word| is_among(word, list)))
     }
@@ -193,12 +238,14 @@ impl Candidate {
 }
 
 impl Contents {
-    const fn is_large(&self) -> bool {
-        self.bytes > COPIED_BYTES_MAX || self.files > COPIED_FILES_MAX || self.is_cut
+    fn is_large(&self) -> bool {
+        self.bytes > limits::bytes(COPIED_BYTES_MAX)
+            || self.files > limits::files(COPIED_FILES_MAX)
+            || self.is_cut
     }
 }
 
-fn reason_for(candidate: &Candidate, fate: Fate) -> (Addition, Reason) {
+fn reason_for(candidate: &Candidate, fate: Fate) -> Reason {
     let name = match &candidate.location {
         Location::Linked(target) => format!("{} -> {}", candidate.name, target.display()),
         _ => candidate.name.clone(),
@@ -209,14 +256,10 @@ fn reason_for(candidate: &Candidate, fate: Fate) -> (Addition, Reason) {
         (Fate::Result, _) => {
             (Action::BringBack, "outside of the project; the job starts with what is there")
         }
-        (_, Location::Ignored) => {
-            (Action::Send, "large data that git ignores; the job only reads it")
-        }
-        _ => (Action::Send, "outside of the project; the job only reads it"),
+        (_, Location::Ignored) => (Action::Send, "large data that git ignores"),
+        _ => (Action::Send, "data outside of the project"),
     };
-    let is_ignored = candidate.location == Location::Ignored;
-    let addition = if is_ignored { Addition::IgnoredFiles } else { Addition::OutsidePaths };
-    (addition, Reason::new(action, name, why))
+    Reason::new(action, name, why)
 }
 
 fn apply(candidate: &Candidate, fate: Fate, case: Case<'_>, decision: &mut Decision) {

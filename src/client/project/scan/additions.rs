@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use super::{Earlier, Folder, Found, Role, Scan, Search, Unasked, What};
+use super::{Earlier, Folder, Found, Role, Scan, Search, What};
+use crate::client::Error;
 use crate::client::project::rules::{OWN, Rules};
-use crate::client::{Error, index_of};
 use crate::content::checkpoint::LENT_FILE_MIN;
 use crate::model::files::{ancestors, split};
+use crate::results::indexes::index_of;
 
 /// How the files of a job differ from what the rules and the options say.
 #[derive(Clone, Debug, Default)]
@@ -17,8 +18,8 @@ pub(in crate::client) struct Additions {
     pub(in crate::client) included: BTreeSet<PathBuf>,
     /// Those of them that are inputs. Old results never take their room.
     pub(in crate::client) inputs: Vec<Vec<u8>>,
-    /// Files that are left out although no rule says so.
-    pub(in crate::client) excluded: Unasked,
+    /// Whether the files that jobs without `--out` have brought are left out.
+    pub(in crate::client) excludes_unasked: bool,
     /// The paths of single files of data, each with the place that it links to.
     pub(in crate::client) links: Vec<(PathBuf, PathBuf)>,
     /// See [`Scan::generated`].
@@ -52,13 +53,18 @@ impl Scan {
             .collect();
         self.left_out
             .retain(|entry| !entry.at.strip_prefix(root).is_ok_and(|path| replaced.contains(path)));
-        self.exclude(&additions.excluded);
+        if additions.excludes_unasked {
+            // The index is read after the list was made, because a download may be under way.
+            let unasked = self.unasked(root, |path| earlier.is_some_and(|out| out.has(path)));
+            self.exclude(&unasked);
+        }
 
         if !additions.included.is_empty() {
             let more = search_included(root, places, earlier, &additions.included)?;
             self.add_included(more, &additions.included);
         }
         if earlier.is_some_and(|earlier| earlier.is_inferred) {
+            self.add_downloads(root, places);
             // They have the limit of results, also if git does not ignore them.
             let results = index_of(root).larger_than(LENT_FILE_MIN).into_iter();
             self.ignored.extend(results.map(|(path, _)| path.into_vec()));
@@ -129,7 +135,7 @@ fn search_included(
 }
 
 /// The rules of the files `.gpuvineignore` above a folder of the project.
-fn own_rules_above(root: &Path, folder: &Path) -> std::rc::Rc<Rules> {
+pub(super) fn own_rules_above(root: &Path, folder: &Path) -> std::rc::Rc<Rules> {
     let above: Vec<&Path> = folder.ancestors().skip(1).collect();
     let mut rules = Rules::of_data(root);
     for folder in above.into_iter().rev().map(|folder| root.join(folder)) {

@@ -1,8 +1,7 @@
 //! The results of earlier jobs. A job finds them in its `--out` paths, as it would on this machine,
 //! so that it can resume from a checkpoint.
 //!
-//! Above the limit, the job gets the newest checkpoints (`newest.rs`). What the job does not
-//! get is protected from it ([`Results::unsent`](crate::api::Results::unsent)).
+//! Above the limit, the job gets the newest checkpoints (`newest.rs`).
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -11,68 +10,63 @@ use std::path::Path;
 
 use serde_bytes::ByteBuf;
 
-use super::{Found, LINK_TO, LeftOut, Scan, What, newest};
+use super::{Found, Scan, What, newest};
 use crate::client::project::Project;
 use crate::client::project::outgoing::{Asked, Private, may_leave};
-use crate::client::results::lending::Lending;
+use crate::client::project::rules::OWN;
 use crate::content::Selection;
 use crate::content::checkpoint::folder_of;
 use crate::model::files::{ancestors, join, split};
 use crate::model::folder::resolve;
+use crate::results::lending::Lending;
+use crate::results::limits;
 
 /// Most bytes that are sent without `--upload-max`. Each run copies all of them on its node.
 const BYTES_MAX: u64 = 5_000_000_000;
 
 /// Most files and folders.
-pub(in crate::client) const RESULTS_MAX: usize = 100_000;
-
-/// Most bytes of the paths that are protected. The daemon stores them for a detached job.
-const UNSENT_BYTES_MAX: usize = 10_000;
+pub(crate) const RESULTS_MAX: usize = 100_000;
 
 /// Which earlier results a job gets.
 #[derive(Clone, Debug)]
-pub(in crate::client) struct Earlier {
+pub(crate) struct Earlier {
     all: Selection,
     /// Without the patterns that also mean the code, such as `.`.
     specific: Selection,
     /// Whether there is such a pattern.
-    pub(in crate::client) includes_code: bool,
+    pub(crate) includes_code: bool,
     /// `None` for `--fresh`.
-    pub(in crate::client) bytes_max: Option<u64>,
+    pub(crate) bytes_max: Option<u64>,
     /// Whether a scan lists all files in the paths, whatever their size and `.gpuvineignore` say.
     pub(super) overrides: bool,
     /// Whether gpuvine has chosen the paths. It has then also chosen the ignored files to send.
-    pub(in crate::client) is_inferred: bool,
+    pub(crate) is_inferred: bool,
     /// The paths in the project that the job's command may name.
-    pub(in crate::client) named: Vec<Vec<u8>>,
+    pub(crate) named: Vec<Vec<u8>>,
     pub(super) lending: Lending,
 }
 
 /// What has become of them.
 #[derive(Clone, Debug, Default)]
-pub(in crate::client) struct Chosen {
-    pub(in crate::client) files: BTreeSet<Vec<u8>>,
-    pub(in crate::client) bytes: u64,
+pub(crate) struct Chosen {
+    pub(crate) files: BTreeSet<Vec<u8>>,
+    pub(crate) bytes: u64,
     /// Whether there are more than [`RESULTS_MAX`], so that not all were counted.
-    pub(in crate::client) are_too_many: bool,
-    pub(in crate::client) are_sent: bool,
+    pub(crate) are_too_many: bool,
+    pub(crate) are_sent: bool,
     /// The topmost paths that are left out because of the limit, and their bytes.
-    pub(in crate::client) too_old: (Vec<ByteBuf>, u64),
-    /// The paths that a rule leaves out.
-    pub(in crate::client) excluded: BTreeSet<Vec<u8>>,
+    pub(crate) too_old: (Vec<ByteBuf>, u64),
+    /// The paths that `.gpuvineignore` leaves out.
+    pub(crate) excluded: BTreeSet<Vec<u8>>,
     /// A result that has got another name, and that is newer than the file with its own name.
-    pub(in crate::client) newer_beside: Option<String>,
-    /// What the job does not get of its `--out` paths.
-    pub(in crate::client) unsent: Vec<ByteBuf>,
-    /// Whether that was too much to list, so that it also has files that are sent.
-    pub(in crate::client) protects_sent: bool,
+    pub(crate) newer_beside: Option<String>,
     /// The files that are sent as results of the jobs that it waits for.
-    pub(in crate::client) inherited: BTreeSet<Vec<u8>>,
+    pub(crate) inherited: BTreeSet<Vec<u8>>,
 }
 
 impl Earlier {
     /// For a job with these patterns, which starts in the folder `start` of its project.
-    pub(in crate::client) fn new(
+    pub(crate) fn new(
         patterns: &[String],
         start: &Path,
         is_fresh: bool,
@@ -87,7 +81,8 @@ impl Earlier {
             all: Selection::new(patterns).ok()?,
             specific: Selection::new(&specific).ok()?,
             includes_code: specific.len() < patterns.len(),
-            bytes_max: (!is_fresh).then_some(upload_max.unwrap_or(BYTES_MAX)),
+            bytes_max: (!is_fresh)
+                .then_some(upload_max.unwrap_or_else(|| limits::bytes(BYTES_MAX))),
             overrides: false,
             is_inferred: false,
             named: Vec::new(),
@@ -96,11 +91,7 @@ impl Earlier {
     }
 
     /// A word may be a path, or end in one as in `--resume=runs/last.pt`.
-    pub(in crate::client) fn for_command(
-        self,
-        command: &[OsString],
-        project: Option<&Project>,
-    ) -> Self {
+    pub(crate) fn for_command(self, command: &[OsString], project: Option<&Project>) -> Self {
         let Some(Project { root, folder, .. }) = project else { return self };
         let words = command.iter().map(|word| word.as_bytes());
         let in_scripts = words.clone().flat_map(|word| word.split(|byte| b" ;'\"".contains(byte)));
@@ -118,7 +109,7 @@ impl Earlier {
         Self { named, ..self }
     }
 
-    pub(in crate::client) fn with_lending(&self, lending: &Lending) -> Self {
+    pub(crate) fn with_lending(&self, lending: &Lending) -> Self {
         Self { lending: lending.clone(), ..self.clone() }
     }
 
@@ -127,7 +118,7 @@ impl Earlier {
     }
 
     /// Whether a path is in the `--out` paths.
-    pub(in crate::client) fn has(&self, path: &[u8]) -> bool {
+    pub(crate) fn has(&self, path: &[u8]) -> bool {
         self.all.has(path)
     }
 
@@ -137,7 +128,7 @@ impl Earlier {
     }
 
     /// Whether a path that git does not ignore belongs to the code, and not to the results.
-    pub(in crate::client) fn is_code(&self, path: &[u8]) -> bool {
+    pub(crate) fn is_code(&self, path: &[u8]) -> bool {
         !self.is_result(path) || is_script(path)
     }
 
@@ -200,55 +191,23 @@ impl Earlier {
             }
         }
         scan.found.retain(|found| kept.contains(&found.path));
-        let too_old = (shorten(unsent.clone()).0, old_bytes);
-        let excluded = scan.left_out.iter().filter_map(|entry| entry.at.strip_prefix(root).ok());
+        let topmost = unsent.iter().filter(|path| !unsent.contains(split(path).0));
+        let too_old = (topmost.map(|path| path.clone().into()).collect(), old_bytes);
+        let excluded = scan.left_out.iter().filter(|entry| entry.why == OWN);
+        let excluded = excluded.filter_map(|entry| entry.at.strip_prefix(root).ok());
         let excluded = excluded.map(|path| path.as_os_str().as_bytes().to_vec()).collect();
 
-        unsent.extend(scan.left_out.iter().filter_map(|it| self.protected(root, it)));
-        if are_too_many {
-            unsent.extend(self.all.literals().map(<[u8]>::to_vec));
-        }
-        let (unsent, protects_sent) = shorten(unsent);
         let inherited = BTreeSet::new();
         scan.results = Chosen {
             files,
             bytes,
             are_too_many,
             are_sent,
-            unsent,
-            protects_sent,
             inherited,
             too_old,
             excluded,
             newer_beside,
         };
-    }
-
-    /// The path of something that the rules leave out, if a result could replace it.
-    fn protected(&self, root: &Path, left_out: &LeftOut) -> Option<Vec<u8>> {
-        let path = left_out.at.strip_prefix(root).ok()?.as_os_str().as_bytes();
-        let is_meant = self.has(path) || left_out.path.ends_with('/') && self.all.reaches(path);
-        // Replacing a link loses no file, but results are written through one that is named.
-        let is_missed = !left_out.why.is_empty() && !left_out.why.starts_with(LINK_TO);
-        (is_meant && is_missed || self.names(path)).then(|| path.to_vec())
-    }
-}
-
-/// The topmost of these paths. If they are too many, the folders that they are in, which is said
-/// by the second value.
-fn shorten(mut paths: BTreeSet<Vec<u8>>) -> (Vec<ByteBuf>, bool) {
-    let mut has_folders = false;
-    loop {
-        let is_inside = |path: &[u8]| {
-            let mut ends = (0..path.len()).filter(|end| *end == 0 || path[*end] == b'/');
-            ends.any(|end| paths.contains(&path[..end]))
-        };
-        let topmost: Vec<&Vec<u8>> = paths.iter().filter(|path| !is_inside(path)).collect();
-        if topmost.iter().map(|path| path.len() + 1).sum::<usize>() <= UNSENT_BYTES_MAX {
-            return (topmost.into_iter().map(|path| path.clone().into()).collect(), has_folders);
-        }
-        paths = topmost.into_iter().map(|path| split(path).0.to_vec()).collect();
-        has_folders = true;
     }
 }
 

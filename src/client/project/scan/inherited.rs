@@ -8,13 +8,13 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use super::{Earlier, Found, RESULTS_MAX, Scan, What, list_project};
-use crate::client::index_of;
 use crate::client::progress::size;
 use crate::model::files::ancestors;
 use crate::model::folder::PATTERNS_MAX;
 use crate::model::order::CollectMap as _;
 use crate::model::text::{printable, shorten};
 use crate::model::time::WallTime;
+use crate::results::indexes::index_of;
 
 #[derive(Debug)]
 pub(in crate::client) struct Inherited {
@@ -140,7 +140,6 @@ impl Inherited {
                 scan.left_out.push(left_out);
             }
         }
-        scan.results.unsent.retain(|path| !is_whole(path));
         scan.results.inherited.extend(files);
         Ok(())
     }

@@ -7,9 +7,11 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use super::{Scan, What};
-use crate::client::index_of;
 use crate::client::project::rules::Tracked;
+use crate::content::hash_file;
 use crate::fs::stamp::Stamp;
+use crate::results::index::Common;
+use crate::results::indexes::index_of;
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::client) struct Unasked {
@@ -34,7 +36,7 @@ impl Scan {
                     unasked.folders.insert(folder.to_vec());
                 }
             } else if let Some(stamp) = self.stamp_of(root, &path)
-                && Some(stamp.version()) == common.stamp
+                && is_unedited(&root.join(OsStr::from_bytes(&path)), stamp, &common)
                 && !is_wanted(&path)
                 && !tracked.has(&root.join(OsStr::from_bytes(&path)))
             {
@@ -42,6 +44,16 @@ impl Scan {
             }
         }
         unasked
+    }
+
+    /// Whether one of the files that are meant is sent, and is not tracked by git.
+    pub(in crate::client) fn has_untracked(
+        &self,
+        root: &Path,
+        is_meant: impl Fn(&[u8]) -> bool,
+    ) -> bool {
+        let tracked = Tracked::of(root);
+        self.files().any(|path| is_meant(path) && !tracked.has(&root.join(OsStr::from_bytes(path))))
     }
 
     /// The stamp of a file or a link that is sent.
@@ -72,4 +84,13 @@ impl Scan {
             }
         }
     }
+}
+
+/// Whether a file with this stamp is as a download has left it. Blocks.
+pub(super) fn is_unedited(path: &Path, stamp: Stamp, common: &Common) -> bool {
+    let has_content = || std::fs::File::open(path).and_then(hash_file).ok() == common.content;
+    let has_size = common.content.is_some_and(|(_, size)| size == stamp.size);
+    // Without a stamp, the download is giving the file its name. A hard link changes the stamp.
+    let may_be_same = has_size && common.stamp.is_none_or(|(inode, _)| inode == stamp.version().0);
+    common.stamp == Some(stamp.version()) || may_be_same && (path.is_symlink() || has_content())
 }

@@ -3,10 +3,14 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use serde_bytes::ByteBuf;
+
 use super::{End, Receipt, Sent, TRIES, Upload, not_sent, receipt};
 use crate::api::{ApiError, Submit, SubmitData, SubmitFiles};
+use crate::best_effort;
 use crate::client::Error;
 use crate::client::project::data::{Data, Source, without_packs};
+use crate::client::project::outside;
 use crate::client::project::packs::{PackedData, needs_packs};
 use crate::client::project::{LeftOut, Role, Scan, only_file, scan_data};
 use crate::content::PrivateFolders;
@@ -40,9 +44,31 @@ impl Upload<'_> {
         let is_file = |data: &&Data| matches!(data.from, Source::File(..));
         let data_paths = data.iter().filter(|it| !is_file(it)).filter_map(path_outside).collect();
         let file_paths = data.iter().filter(is_file).filter_map(path_outside).collect();
-        submit.add_options(&TaskOptions { data_paths, file_paths, ..TaskOptions::default() });
+        let kept_data = self.kept_data();
+        submit.add_options(&TaskOptions {
+            data_paths,
+            file_paths,
+            kept_data,
+            ..Default::default()
+        });
         submit.data = Self { may_lend: !submit.detached, ..self }.send_data(data).await?;
         Ok(sent)
+    }
+
+    /// The places of the inferred folders. What a job writes there is a result.
+    fn kept_data(&self) -> Vec<ByteBuf> {
+        let is_inferred_folder = |data: &&Data| {
+            data.role == Role::InferredData && matches!(data.from, Source::Folder(_))
+        };
+        let mut places = Vec::new();
+        for data in self.start.data().iter().filter(is_inferred_folder) {
+            if let Some((project, path)) = self.start.project().zip(data.outside.as_ref()) {
+                // Without the link, the files arrive in the project.
+                best_effort::log("link to", path, outside::link(&project.root, path));
+            }
+            places.push(data.at.as_os_str().as_encoded_bytes().to_vec().into());
+        }
+        places
     }
 
     /// Whether all nodes can take this data in packs. Tells the user if not.

@@ -40,7 +40,9 @@ impl Launcher {
         let Inputs { inherited, notices, shared, backed_up } =
             executor.inputs(wanted, starting).await?;
         let data = self.job_files.data(wanted, &self.files, starting).await?;
-        let owner = CopyOwner { account: account.cloned(), spare: Some(spare), inherited };
+        let has_results = command.options().results.is_some();
+        let owner =
+            CopyOwner { account: account.cloned(), spare: Some(spare), inherited, has_results };
         self.files.copies_collected().await;
         let is_isolated = self.backend.supervisors.isolates();
         let places = places(command, &data, is_isolated);

@@ -81,7 +81,7 @@ def local_files_stay(history: History, now: Files) -> Faults:
         new = now.get(path)
         if old not in may_go and old not in present and not old.endswith(CUT):
             yield "a local file vanishes", f"{path} was `{old}`, and is `{new}`"
-        elif old not in displaced and not is_stale(history, old):
+        elif old not in displaced and not is_stale(history, old) and not gives_way(history, old, new):
             yield "a local file loses its name", f"{path} was `{old}`, and is `{new}`"
 
 
@@ -93,6 +93,13 @@ def is_stale(history: History, mark: str) -> bool:
         if any(found == mark and os.path.dirname(path) in folders for path, found in results):
             return True
     return False
+
+
+def gives_way(history: History, old: str, new: str | None) -> bool:
+    """As in 0.4.0, `pull` gives a file the name of one that another job has brought unasked."""
+    writer, pulled = (history.jobs.get(author_of(mark or old)) for mark in (old, new))
+    is_unasked = writer and not writer.step.is_auto and not writer.step.has_out
+    return bool(is_unasked and pulled and pulled is not writer and pulled.is_fetched)
 
 
 def mixtures(files: Files) -> Iterator[tuple[str, str, str]]:

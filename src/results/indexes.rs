@@ -1,5 +1,6 @@
 //! Finds the index of a project's results. An index is named after the path of its project.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
@@ -7,14 +8,30 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use super::state_home;
+use parking_lot::Mutex;
+
+use super::account::Account;
+use super::index::{ResultIndex, link_name};
 use crate::best_effort;
+use crate::client::state_home;
 use crate::content::hash;
-use crate::content::index::ResultIndex;
+
+/// The indexes that this process has used, so that it reads each record once.
+static OPEN: Mutex<BTreeMap<PathBuf, ResultIndex>> = Mutex::new(BTreeMap::new());
 
 /// The index of the project in this folder.
 pub(crate) fn index_of(root: &Path) -> ResultIndex {
-    ResultIndex::at(path_for(root.as_os_str().as_bytes()))
+    open(path_for(root.as_os_str().as_bytes()))
+}
+
+fn open(path: PathBuf) -> ResultIndex {
+    OPEN.lock().entry(path.clone()).or_insert_with(|| ResultIndex::at(path)).clone()
+}
+
+/// The account of a job that has files which are not here, in whatever project. Blocks.
+pub(crate) fn account_of(job: &str) -> Option<Account> {
+    let index = fs::read_link(folder().join(link_name(job)?)).ok()?;
+    Some(open(folder().join(index)).job(job)?.account)
 }
 
 /// Gives a project that was renamed the index that it had under its old path.

@@ -3,43 +3,48 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::model::files::{Kind, Manifest, ancestors, is_in_or_at};
+use crate::model::files::{Kind, Manifest, ancestors, is_in_or_at, split};
 use crate::model::id::JobId;
 use crate::model::pipeline::{JobPhase, Lent};
 
 #[derive(Clone, Debug, Default)]
-pub(in crate::client) struct Lending {
+pub(crate) struct Lending {
     /// The job that has each path. `None` if a job has deleted the path.
-    pub(in crate::client) sources: BTreeMap<Vec<u8>, Option<JobId>>,
-    /// All results of those jobs.
-    pub(in crate::client) listed: Vec<(JobId, JobPhase, Arc<Manifest>)>,
+    pub(crate) sources: BTreeMap<Vec<u8>, Option<JobId>>,
+    pub(super) listed: Vec<Listed>,
     /// The modification time of the newest large file among the lent ones.
-    pub(in crate::client) newest: Option<i64>,
+    pub(crate) newest: Option<i64>,
+}
+
+/// The results of one of those jobs.
+#[derive(Clone, Debug)]
+pub(super) struct Listed {
+    pub(super) job: JobId,
+    pub(super) phase: JobPhase,
+    pub(super) results: Arc<Manifest>,
+    /// If not empty, the job has further results beside these paths.
+    pub(super) only: Vec<Vec<u8>>,
 }
 
 impl Lending {
     /// Whether the job does without the user's file at this path.
-    pub(in crate::client) fn replaces(&self, path: &[u8]) -> bool {
+    pub(crate) fn replaces(&self, path: &[u8]) -> bool {
         self.sources.contains_key(path)
     }
 
-    pub(in crate::client) fn lends(&self, path: &[u8]) -> bool {
+    pub(crate) fn lends(&self, path: &[u8]) -> bool {
         self.sources.get(path).is_some_and(Option::is_some)
     }
 
-    pub(in crate::client) fn lends_in(&self, folder: &[u8]) -> bool {
+    pub(crate) fn lends_in(&self, folder: &[u8]) -> bool {
         self.sources.iter().any(|(path, job)| job.is_some() && is_in_or_at(path, folder))
     }
 
     /// Names the lent files with as few paths as possible. The job has the files `sent`, and must
     /// get nothing of the `excluded` paths.
-    pub(in crate::client) fn plan(
-        &self,
-        sent: &Manifest,
-        excluded: &BTreeSet<Vec<u8>>,
-    ) -> Vec<Lent> {
+    pub(crate) fn plan(&self, sent: &Manifest, excluded: &BTreeSet<Vec<u8>>) -> Vec<Lent> {
         let mut plan = Vec::new();
-        for (job, phase, results) in &self.listed {
+        for Listed { job, phase, results, only } in &self.listed {
             let files = results.entries.iter().filter(|entry| entry.kind != Kind::Folder);
             let paths = files.map(|entry| entry.path.as_slice());
             let (lent, unwanted): (Vec<_>, Vec<_>) =
@@ -48,7 +53,9 @@ impl Lending {
                         && !ancestors(path).any(|above| excluded.contains(above))
                 });
 
-            let mixed: BTreeSet<&[u8]> = unwanted.into_iter().flat_map(ancestors).collect();
+            let unlisted = only.iter().map(|path| split(path).0);
+            let mixed: BTreeSet<&[u8]> =
+                unwanted.into_iter().chain(unlisted).flat_map(ancestors).collect();
             let files = lent.len();
             let mut paths = BTreeSet::new();
             for path in lent {

@@ -1,4 +1,5 @@
-//! Tells a user which files a job has written that no `--out` names.
+//! Tells a user which files of an ended job are not here. The account lacks those that no `--out`
+//! names, because no download has asked for them, so the nodes are asked.
 
 use std::collections::BTreeSet;
 
@@ -6,6 +7,8 @@ use futures::future::join_all;
 use serde_bytes::ByteBuf;
 use tokio::time::timeout;
 
+use super::indexes::account_of;
+use super::wanted::has_results;
 use crate::api::DeliveryState;
 use crate::api::client::Client;
 use crate::api::disk::{DiskItem, DiskKind, DiskTask};
@@ -23,19 +26,42 @@ const ASKED_MAX: usize = 8;
 
 /// Names the files that an ended job has left on its nodes, unless its user has them.
 pub(crate) async fn tell_left_files(client: &Client, job: &str, progress: &dyn Progress) {
-    if let Ok(Some(told)) = timeout(NAMED_WITHIN, Box::pin(describe(client, job, progress))).await {
+    tell_missing_files(client, job, progress, false).await;
+}
+
+/// The same. Unless it `is_brief`, it also says which new files have arrived.
+pub(crate) async fn tell_missing_files(
+    client: &Client,
+    job: &str,
+    progress: &dyn Progress,
+    is_brief: bool,
+) {
+    let describe = Box::pin(describe(client, job, progress, is_brief));
+    if let Ok(Some(told)) = timeout(NAMED_WITHIN, describe).await {
         progress.message(&told);
     }
 }
 
-async fn describe(client: &Client, job: &str, progress: &dyn Progress) -> Option<String> {
+async fn describe(
+    client: &Client,
+    job: &str,
+    progress: &dyn Progress,
+    is_brief: bool,
+) -> Option<String> {
     let (_, job) = client.find(job).await.ok()?;
     if !job.state.is_ended() || job.node.is_none() && job.array.is_none() {
         return None;
     }
+    let missing = account_of(&job.id).and_then(|account| account.line(&job.id));
     match job.details.new_files.as_deref() {
+        Some(DeliveryState::Arrived(_)) if is_brief => return missing,
         Some(DeliveryState::Arrived(received)) => return Some(received.clone()),
         Some(DeliveryState::Failed(why) | DeliveryState::Late(why)) => progress.message(why),
+        // The state of such a job has named its files.
+        None if job.details.infers_results && job.results.is_some() => return None,
+        None if missing.is_some() && (job.details.infers_results || !has_results(&job)) => {
+            return missing;
+        }
         _ => {}
     }
     // `pull` and `--out` apply to a whole array.

@@ -1,15 +1,13 @@
 //! The index of a project on its user's machine: for each result, the last content that this
-//! machine and a job had in common, and the jobs whose results have not all arrived.
+//! machine and a job had in common, and for each job, its account.
 //!
 //! Several processes append to one file. Each record is a line of CBOR in Base64, so a torn write
 //! spoils no other record. A lost record may cost a needless conflict, but never a file.
 
-pub(super) mod decision;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufRead as _, BufReader, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -18,18 +16,26 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteBuf, Bytes};
 
-use self::decision::Writer;
+use super::account::Account;
+use super::rule::Writer;
+use super::scope::Scope;
 use crate::best_effort;
+use crate::clock;
 use crate::fs::stamp::FileTime;
 use crate::model::cbor;
-use crate::model::files::FileHash;
+use crate::model::files::{FileHash, is_in_or_at};
+use crate::model::id::{JobId, split_element};
 use crate::model::order::Order as _;
 use crate::model::results::Results;
+use crate::model::time::WallTime;
+use crate::runtime::Replaced;
 
-/// With more records, the index is rewritten with the latest jobs and files.
-const RECORDS_MAX: usize = 60_000;
+/// With twice as many records as it needs, the index is rewritten with the latest jobs and files.
 const KEPT_JOBS: usize = 1_000;
-const KEPT_FILES: usize = 20_000;
+const KEPT_FILES: usize = 100_000;
+
+/// Earlier versions have shortened an index to so many files.
+const KEPT_FILES_BEFORE: usize = 20_000;
 
 /// Cheap to clone. All methods block.
 #[derive(Clone, Debug)]
@@ -45,13 +51,19 @@ pub(crate) struct IndexedJob {
     pub(crate) id: String,
     /// Without the path of the project.
     pub(crate) results: Results,
+    /// When it was submitted, by the clock of this machine. 0 if that is not known.
+    pub(crate) submitted: WallTime,
     /// The jobs with whose results it has started although they had not arrived.
     pub(crate) continues: BTreeSet<String>,
+    /// The jobs that had ended before its submission, although their results had not arrived.
+    pub(crate) follows: BTreeSet<String>,
     /// For an attached job: the boot and the id of the process that downloads its results.
     pub(crate) downloader: Option<(String, u32)>,
-    /// Whether nothing is left that could be downloaded.
+    /// Whether its download has ended, and when that has first happened.
     pub(crate) has_arrived: bool,
-    /// Whether files that may not arrive unasked are only on its node.
+    pub(crate) arrived: WallTime,
+    pub(crate) account: Account,
+    /// Whether gpuvine 0.4 has kept files on its node. That version has written no account.
     pub(crate) has_withheld: bool,
     /// Whether new jobs start without the results that have not arrived.
     pub(crate) is_given_up: bool,
@@ -59,6 +71,25 @@ pub(crate) struct IndexedJob {
     pub(crate) is_fresh: bool,
     /// Whether gpuvine has chosen its results, and not its user.
     pub(crate) is_inferred: bool,
+    /// Whether it was submitted in the project of which this one is a copy.
+    pub(crate) is_of_original: bool,
+    /// What it was given in its `--out` paths, if its node may be too old to say that.
+    pub(crate) given: Replaced,
+}
+
+impl IndexedJob {
+    pub(crate) fn scope(&self) -> Scope {
+        match self.is_inferred {
+            true => Scope::Agreed,
+            false if self.results.are_new_files() => Scope::Plain,
+            false => Scope::Named,
+        }
+    }
+
+    /// Whether `gpuvine pull` would bring further files.
+    pub(crate) fn has_kept(&self) -> bool {
+        self.has_withheld || !self.account.kept.is_empty()
+    }
 }
 
 /// The last version of a path that this machine and a job had in common.
@@ -78,10 +109,12 @@ pub(crate) struct Common {
 
 #[derive(Serialize, Deserialize)]
 enum Record {
-    Job(IndexedJob),
+    Job(Box<IndexedJob>),
+    /// gpuvine 0.4 has written these two in the place of an account.
     Arrived(String),
     Withheld(String),
     GivenUp(String),
+    Account(String, WallTime, Account),
     File(ByteBuf, Common),
 }
 
@@ -115,15 +148,37 @@ impl ResultIndex {
         self.read(|known| latest(&known.jobs, KEPT_JOBS).map(|(_, job)| job.clone()).collect())
     }
 
-    pub(crate) fn has_arrived(&self, job: &str) -> Option<bool> {
-        self.read(|known| Some(known.jobs.get(job)?.1.has_arrived))
+    /// So many jobs, the latest first.
+    pub(crate) fn latest_jobs(&self, count: usize) -> Vec<IndexedJob> {
+        let mut jobs: Vec<_> =
+            self.read(|known| latest(&known.jobs, count).map(|(_, job)| job.clone()).collect());
+        jobs.reverse();
+        jobs
+    }
+
+    /// The entry of a job. The elements of an array share one.
+    pub(crate) fn job(&self, id: &str) -> Option<IndexedJob> {
+        self.read(|known| known.job(id).cloned())
     }
 
     /// The paths of all results that have arrived. `None` if older ones may have been dropped.
     pub(crate) fn delivered(&self) -> Option<BTreeSet<Vec<u8>>> {
         self.read(|known| {
             let files = known.files.iter().filter(|(_, (_, common))| common.content.is_some());
-            (known.files.len() < KEPT_FILES).then(|| files.map(|(path, _)| path.to_vec()).collect())
+            let is_whole = known.files.len() < KEPT_FILES_BEFORE;
+            is_whole.then(|| files.map(|(path, _)| path.to_vec()).collect())
+        })
+    }
+
+    /// The files that have arrived in a folder, or in those below it.
+    pub(crate) fn files_in(&self, folder: &[u8]) -> Vec<(ByteBuf, Common)> {
+        self.read(|known| {
+            let from = known.files.range(ByteBuf::from(folder)..);
+            let files = from.take_while(|(path, _)| path.starts_with(folder));
+            files
+                .filter(|(path, (_, common))| is_in_or_at(path, folder) && common.content.is_some())
+                .map(|(path, (_, common))| (path.clone(), common.clone()))
+                .collect()
         })
     }
 
@@ -146,50 +201,64 @@ impl ResultIndex {
         })
     }
 
-    /// The common version of a path, and how its job is related to the job with this id.
-    pub(super) fn common(&self, path: &[u8], job: &str) -> Option<(Common, Writer)> {
+    /// The common version of a path, and how its job is related to `job`. `id` is that of the job,
+    /// or of its element.
+    pub(crate) fn common(
+        &self,
+        path: &[u8],
+        id: &str,
+        job: &IndexedJob,
+    ) -> Option<(Common, Writer)> {
         self.read(|known| {
             let (_, common) = known.files.get(Bytes::new(path))?;
-            let writer = if common.job == job {
-                Writer::Same
-            } else if known.continues(job, &common.job) {
-                Writer::Earlier
-            } else if known.continues(&common.job, job) {
-                if common.is_outdated { Writer::Earlier } else { Writer::Later }
-            } else {
-                Writer::Unrelated
-            };
+            let writer = if common.job == id { Writer::Same } else { known.writer(common, job) };
             Some((common.clone(), writer))
         })
     }
 
-    /// The record is flushed, because a power cut must not hide that results are on a node.
+    /// The record of a job with results is flushed, because a power cut must not hide that those
+    /// are on a node.
     pub(crate) fn add_job(&self, job: IndexedJob) -> io::Result<()> {
-        if self.read(|known| known.records > RECORDS_MAX) {
+        if self.read(Known::is_long) {
             best_effort::log("shorten", &self.path, self.shorten());
         }
-        self.append(&Record::Job(job))?.sync_data()
+        let is_plain = job.scope() == Scope::Plain;
+        let file = self.append(&Record::Job(Box::new(job)))?;
+        if is_plain { Ok(()) } else { file.sync_data() }
     }
 
-    pub(crate) fn set_arrived(&self, job: &str) {
-        if self.has_arrived(job) == Some(false) {
-            self.add(&Record::Arrived(job.to_owned()));
+    /// Adds a job that was left out at its submission, because most such jobs write nothing.
+    pub(crate) fn add_if_new(&self, job: &IndexedJob) {
+        if self.read(|known| known.job(&job.id).is_none()) {
+            best_effort::log("write", &self.path, self.add_job(job.clone()));
         }
     }
 
-    pub(crate) fn set_withheld(&self, job: &str) {
-        self.add(&Record::Withheld(job.to_owned()));
+    /// Notes that the download of a job has ended.
+    pub(crate) fn set_account(&self, id: &str, account: &Account) {
+        let is_news =
+            |job: &IndexedJob| !job.has_arrived || job.has_kept() || job.account != *account;
+        if self.read(|known| known.jobs.get(id).is_some_and(|(_, job)| is_news(job))) {
+            self.add(&Record::Account(id.to_owned(), clock::wall(), account.clone()));
+            self.set_link(id, *account != Account::default());
+        }
     }
 
-    pub(crate) fn has_withheld(&self, job: &str) -> bool {
-        self.read(|known| known.jobs.get(job).is_some_and(|(_, job)| job.has_withheld))
+    /// Lets views find the account of a job without knowing its project.
+    fn set_link(&self, id: &str, is_wanted: bool) {
+        let Some((link, own)) = link_name(id).zip(self.path.file_name()) else { return };
+        let link = self.path.with_file_name(link);
+        if fs::read_link(&link).is_ok_and(|target| target == own) != is_wanted {
+            let done = if is_wanted { symlink(own, &link) } else { fs::remove_file(&link) };
+            best_effort::log("change", &link, done);
+        }
     }
 
     pub(crate) fn give_up(&self, job: &str) {
         self.add(&Record::GivenUp(job.to_owned()));
     }
 
-    pub(super) fn set_common(&self, path: &[u8], common: Common) {
+    pub(crate) fn set_common(&self, path: &[u8], common: Common) {
         self.add(&Record::File(path.to_vec().into(), common));
     }
 
@@ -214,7 +283,8 @@ impl ResultIndex {
             return Ok(());
         }
         let (text, offset, inode) = self.read(|known| {
-            let jobs = latest(&known.jobs, KEPT_JOBS).map(|(_, job)| Record::Job(job.clone()));
+            let jobs =
+                latest(&known.jobs, KEPT_JOBS).map(|(_, job)| Record::Job(job.clone().into()));
             let files = latest(&known.files, KEPT_FILES);
             let files = files.map(|(path, common)| Record::File(path.clone(), common.clone()));
             let text: String = jobs.chain(files).map(|record| record.line()).collect();
@@ -223,6 +293,13 @@ impl ResultIndex {
         if inode != old.metadata()?.ino() {
             return Ok(());
         }
+
+        let dropped: Vec<_> = self.read(|known| {
+            let old =
+                latest(&known.jobs, usize::MAX).take(known.jobs.len().saturating_sub(KEPT_JOBS));
+            old.map(|(id, _)| id.clone()).collect()
+        });
+        dropped.iter().for_each(|id| self.set_link(id, false));
 
         let path = self.path.with_extension("new");
         best_effort::remove_file(&path);
@@ -257,8 +334,33 @@ impl Record {
 }
 
 impl Known {
-    fn continues(&self, later: &str, earlier: &str) -> bool {
-        self.jobs.get(later).is_some_and(|(_, job)| job.continues.contains(earlier))
+    fn job(&self, id: &str) -> Option<&IndexedJob> {
+        Some(&self.jobs.get(whole(id))?.1)
+    }
+
+    fn is_long(&self) -> bool {
+        self.jobs.len() > 2 * KEPT_JOBS
+            || self.records > 2 * self.files.len().min(KEPT_FILES) + 10 * KEPT_JOBS
+    }
+
+    /// How the job of a common version is related to another job or element.
+    fn writer(&self, common: &Common, job: &IndexedJob) -> Writer {
+        let id = whole(&common.job);
+        let writer = self.job(id);
+        let has_ended = |writer: &IndexedJob| {
+            (writer.has_arrived || writer.is_given_up) && writer.arrived <= job.submitted
+        };
+        if job.continues.contains(id) {
+            Writer::Continued
+        } else if writer.is_some_and(|writer| writer.continues.contains(&job.id)) {
+            if common.is_outdated { Writer::Continued } else { Writer::Later }
+        } else if id == job.id || job.submitted == WallTime::default() {
+            Writer::Concurrent
+        } else if job.follows.contains(id) || writer.is_none_or(has_ended) {
+            Writer::Earlier
+        } else {
+            Writer::Concurrent
+        }
     }
 
     /// Reads the records that were added since the last call.
@@ -287,7 +389,7 @@ impl Known {
     fn apply(&mut self, record: Record) {
         self.records += 1;
         match record {
-            Record::Job(job) => _ = self.jobs.insert(job.id.clone(), (self.records, job)),
+            Record::Job(job) => _ = self.jobs.insert(job.id.clone(), (self.records, *job)),
             Record::File(path, common) => _ = self.files.insert(path, (self.records, common)),
             Record::GivenUp(id) => {
                 if let Some((_, job)) = self.jobs.get_mut(&id) {
@@ -299,6 +401,16 @@ impl Known {
                     job.has_withheld = true;
                 }
             }
+            Record::Account(id, at, account) => {
+                if let Some((_, job)) = self.jobs.get_mut(&id) {
+                    if !job.has_arrived {
+                        job.arrived = at;
+                    }
+                    job.has_arrived = true;
+                    job.has_withheld = false;
+                    job.account = account;
+                }
+            }
             Record::Arrived(id) => {
                 if let Some((_, job)) = self.jobs.get_mut(&id) {
                     job.has_arrived = true;
@@ -306,6 +418,16 @@ impl Known {
             }
         }
     }
+}
+
+/// The name of the link from a job to its index. `None` if the text is no id.
+pub(super) fn link_name(job: &str) -> Option<String> {
+    Some(format!("job-{}", whole(job).parse::<JobId>().ok()?))
+}
+
+/// The id of a job, or of the array of an element.
+fn whole(id: &str) -> &str {
+    split_element(id).map_or(id, |(whole, _)| whole)
 }
 
 /// The last `count` values, in the order of their records.
@@ -333,16 +455,17 @@ mod tests {
 
         writer.add_job(IndexedJob { id: "a".into(), ..IndexedJob::default() }).unwrap();
         File::options().append(true).open(writer.path()).unwrap().write_all(b"\noWN\0").unwrap();
-        assert_eq!(reader.has_arrived("a"), Some(false));
+        assert!(!reader.job("a").unwrap().has_arrived);
 
-        writer.set_arrived("a");
+        writer.set_account("a", &Account::default());
         writer.set_common(b"file", deleted.clone());
         writer.shorten().unwrap();
         let continues = ["a".to_owned()].into();
         writer.add_job(IndexedJob { id: "b".into(), continues, ..IndexedJob::default() }).unwrap();
 
-        assert_eq!(reader.has_arrived("a"), Some(true));
-        assert_eq!(reader.common(b"file", "a"), Some((deleted, Writer::Later)));
+        let first = reader.job("a").unwrap();
+        assert!(first.has_arrived);
+        assert_eq!(reader.common(b"file", "a", &first), Some((deleted, Writer::Later)));
     }
 
     #[test]

@@ -6,12 +6,11 @@ use std::path::Path;
 
 use serde_bytes::ByteBuf;
 
-use crate::api::Results;
+use crate::api::{JobView, Results};
 use crate::client::Error;
 use crate::client::job::JobOptions;
 use crate::client::progress::{Progress, size};
 use crate::client::project::outside::OutsideResult;
-use crate::client::project::upload::Upload;
 use crate::client::project::{Chosen, Earlier, Project, RESULTS_MAX};
 use crate::client::task_files::files_of;
 use crate::content::ranks::RANK_SUFFIX;
@@ -25,10 +24,10 @@ use crate::model::shell_command::ShellCommand;
 use crate::model::text::{escape_glob, printable, printable_bytes};
 
 /// How the names of SQLite databases end.
-pub(in crate::client) const DATABASES: [&str; 3] = [".db", ".sqlite", ".sqlite3"];
+pub(crate) const DATABASES: [&str; 3] = [".db", ".sqlite", ".sqlite3"];
 
 /// Most elements of an array with `--out`. The download asks for each of them.
-pub(in crate::client) const ELEMENTS_MAX: usize = 20_000;
+pub(crate) const ELEMENTS_MAX: usize = 20_000;
 
 /// How many of the results that are left out are named.
 const NAMED_MAX: usize = 5;
@@ -37,7 +36,7 @@ const NAMED_MAX: usize = 5;
 const OF_DUCKDB: [&str; 2] = [".ddb", ".duckdb"];
 
 /// The results that a user wants, checked before the job is submitted. `None` if there are none.
-pub(in crate::client) fn wanted(
+pub(crate) fn wanted(
     args: &JobOptions,
     project: Option<&Project>,
 ) -> Result<Option<Results>, Error> {
@@ -85,18 +84,16 @@ pub(in crate::client) fn wanted(
         let told = format!("--out: cannot write into {}: {error}", root.display());
         Error::usage(told).hint("start the job in a directory that you may change")
     };
-    let since = File::open(&root).and_then(|root| file_time(&root.into())).map_err(cannot)?;
+    // This creates a file.
+    File::open(&root).and_then(|root| file_time(&root.into())).map_err(cannot)?;
     let up = vec![".."; folder.components().count()].join("/");
     let wanted = Wanted { folder: ByteBuf::from(up), patterns, changed: true, bytes_max: u64::MAX };
-    Ok(Some(Results { root, wanted, named: named.clone(), since, ..Results::default() }))
+    // Without a time in `since`, the daemons of earlier versions compare hashes, too.
+    Ok(Some(Results { root, wanted, named: named.clone(), ..Results::default() }))
 }
 
 /// Tells a user which results a job will not find, although it would locally.
-pub(in crate::client) fn tell_unseen(
-    args: &JobOptions,
-    has_project: bool,
-    progress: &dyn Progress,
-) {
+pub(crate) fn tell_unseen(args: &JobOptions, has_project: bool, progress: &dyn Progress) {
     if args.out.is_empty() {
         return;
     }
@@ -119,27 +116,21 @@ pub(in crate::client) fn tell_unseen(
     }
 }
 
-/// Protects the earlier results that a job does not get, and tells its user about them before it
-/// starts. `chosen` is `None` if no project is sent.
-pub(in crate::client) fn note_earlier(
-    results: &mut Results,
+/// Tells the user which earlier results a job gets. `chosen` is `None` if no project is sent.
+pub(crate) fn tell_earlier(
+    results: &Results,
     earlier: &Earlier,
     chosen: Option<&Chosen>,
-    Upload { progress, quiet, .. }: Upload<'_>,
+    progress: &dyn Progress,
+    quiet: bool,
 ) {
     const KEPT: &str = "existing files are kept, and new files with the same names are renamed";
-    // Every file counts as changed then, also for a daemon that does not know `unsent`.
-    const NEVER_REPLACED: (i64, i64) = (0, 0);
     let named = if earlier.is_inferred {
         "your data and results".to_owned()
     } else {
         printable(&results.named.join(", "))
     };
-    let Some(chosen @ Chosen { files, bytes, are_too_many, are_sent, unsent, protects_sent, .. }) =
-        chosen
-    else {
-        results.unsent = vec![ByteBuf::new()];
-        results.since = NEVER_REPLACED;
+    let Some(chosen @ Chosen { files, bytes, are_too_many, are_sent, .. }) = chosen else {
         let is_here = |path: &String| results.root.join(path).symlink_metadata().is_ok();
         if results.wanted.patterns.iter().any(is_here) {
             progress
@@ -147,16 +138,6 @@ pub(in crate::client) fn note_earlier(
         }
         return;
     };
-    results.unsent.clone_from(unsent);
-    if !are_sent && !unsent.is_empty() {
-        results.since = NEVER_REPLACED;
-    }
-    if *protects_sent && *are_sent {
-        progress.message(&format!(
-            "too many files in {named} are left out to list them, so in their directories {KEPT}; \
-             move those files away"
-        ));
-    }
     if let Some(limit) = earlier.bytes_max
         && *are_sent
     {
@@ -211,7 +192,7 @@ fn tell_choice(chosen: &Chosen, limit: u64, progress: &dyn Progress) {
 }
 
 /// A pattern relative to the topmost folder.
-pub(in crate::client) fn pattern(named: &str, root: &Path, folder: &Path) -> Result<String, Error> {
+pub(crate) fn pattern(named: &str, root: &Path, folder: &Path) -> Result<String, Error> {
     if let Some(outside) = OutsideResult::of(named, root, folder) {
         return Ok(outside.pattern());
     }
@@ -223,6 +204,25 @@ pub(in crate::client) fn pattern(named: &str, root: &Path, folder: &Path) -> Res
         }
     };
     path.and_then(|path| String::from_utf8(path).ok()).ok_or_else(|| outside(named))
+}
+
+/// Whether a job has an `--out`, typed or inferred.
+pub(crate) fn has_results(job: &JobView) -> bool {
+    job.details.brings_results
+        || job.results.is_some()
+        || option_values(job, "--out=").next().is_some()
+}
+
+/// The `--out` of a job that has started in this folder of a project, as patterns from its top.
+pub(crate) fn patterns_of(job: &JobView, root: &Path, folder: &Path) -> Vec<String> {
+    let typed = option_values(job, "--out=").flat_map(|named| pattern(named, root, folder));
+    typed.chain(job.details.results.iter().cloned()).collect()
+}
+
+/// The values of the options of a job that begin like `--out=`.
+pub(crate) fn option_values<'a>(job: &'a JobView, start: &'a str) -> impl Iterator<Item = &'a str> {
+    let words = job.command_line.iter().flat_map(|line| &line.words);
+    words.take_while(|word| *word != "--").filter_map(move |word| word.strip_prefix(start))
 }
 
 fn outside(named: &str) -> Error {

@@ -1,0 +1,74 @@
+//! What a job has written may go to the next job, whatever its name and whatever git says about it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::rc::Rc;
+
+use super::additions::own_rules_above;
+use super::unasked::is_unedited;
+use super::{Found, Scan, What};
+use crate::client::project::rules::{Decision, OWN, Rules};
+use crate::fs::stamp::Stamp;
+use crate::model::files::{ancestors, split};
+use crate::model::outside::below_outside;
+use crate::results::indexes::index_of;
+
+impl Scan {
+    /// Adds the unedited downloads that only the rules of git, or a guess, have left out.
+    pub(super) fn add_downloads(&mut self, root: &Path, data: &[&Path]) {
+        let mut added = Vec::new();
+        let mut folders = BTreeSet::new();
+        let mut rules = BTreeMap::new();
+        for (path, common) in index_of(root).files_in(b"") {
+            let relative = Path::new(OsStr::from_bytes(&path));
+            let is_second_version = split(&path).1.windows(5).any(|part| part == b".job-");
+            let is_elsewhere = data.iter().any(|place| relative.starts_with(place))
+                || below_outside(&path).is_some();
+            if self.has(&path) || is_second_version || is_elsewhere {
+                continue;
+            }
+
+            let at = root.join(relative);
+            let Ok(found) = at.symlink_metadata() else { continue };
+            if is_unedited(&at, Stamp::from(&found), &common)
+                && self.may_add(root, &path, &mut rules)
+            {
+                let what = match at.read_link() {
+                    Ok(target) => What::Link(target.as_os_str().as_bytes().to_vec()),
+                    Err(_) => Found::new(Vec::new(), &found).what,
+                };
+                added.push(Found { what, ..Found::new(path.to_vec(), &found) });
+                folders.extend(ancestors(&path).skip(1).map(<[u8]>::to_vec));
+            }
+        }
+
+        folders.retain(|folder| !self.has(folder));
+        for folder in folders {
+            let found = root.join(OsStr::from_bytes(&folder)).metadata();
+            added.extend(found.map(|found| Found::new(folder, &found)));
+        }
+        self.ignored.extend(added.iter().map(|found| found.path.clone()));
+        self.left_out.retain(|entry| {
+            let path = entry.at.strip_prefix(root).unwrap_or(&entry.at).as_os_str().as_bytes();
+            entry.path.ends_with('/') || !self.ignored.contains(path)
+        });
+        self.found.extend(added);
+        self.found.sort_unstable_by(|one, other| one.path.cmp(&other.path));
+    }
+
+    /// False if `.gpuvineignore` leaves a path out, or if the job has a link in the place of one
+    /// of its folders. `rules` remembers the rules in each folder.
+    fn may_add(&self, root: &Path, path: &[u8], rules: &mut BTreeMap<Vec<u8>, Rc<Rules>>) -> bool {
+        ancestors(path).all(|above| match self.find(above) {
+            Some(found) => found.what == What::Folder,
+            None => {
+                let relative = Path::new(OsStr::from_bytes(above));
+                let rules = rules.entry(split(above).0.to_vec());
+                let rules = rules.or_insert_with(|| own_rules_above(root, relative));
+                rules.decide(&root.join(relative), above != path) != Decision::LeaveOut(OWN)
+            }
+        })
+    }
+}

@@ -1,0 +1,115 @@
+//! Tells the scope of a download (`results/scope.rs`) what the user's directory has.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::sync::Arc;
+
+use rustix::fs::{Dir, FileType};
+
+use super::Destination;
+use crate::content::checkpoint::{is_state, letters};
+use crate::fs::stamp::{UNFINISHED, is_folder};
+use crate::model::files::{Entry, Kind, Manifest, ancestors, join, split};
+use crate::model::results::{NEW_BYTES_MAX, NEW_FILES_MAX};
+use crate::results::limits;
+use crate::results::scope::{Budget, Directory, Here, Scope};
+
+struct Survey<'a> {
+    destination: &'a Destination,
+    results: &'a Manifest,
+    /// The size of the largest model in each series, such as `step-1/model` and `step-2/model`.
+    largest: BTreeMap<Vec<u8>, u64>,
+}
+
+/// All methods block.
+impl Destination {
+    pub(super) fn scope(&self) -> Scope {
+        self.guard.as_ref().map(|guard| guard.scope).unwrap_or_default()
+    }
+
+    /// The destination for those of these results that the scope lets through.
+    pub(super) fn sorting(self, results: &Manifest) -> Self {
+        let mut largest = BTreeMap::<_, u64>::new();
+        if self.interrupted.is_some() && self.scope() == Scope::Plain {
+            for Entry { path, kind, .. } in results.entries.iter().filter(|it| is_state(&it.path)) {
+                let size = largest.entry(letters(path)).or_default();
+                *size = kind.content().map_or(0, |(_, size)| size).max(*size);
+            }
+        }
+        let budget =
+            Budget { bytes: limits::bytes(NEW_BYTES_MAX), files: limits::files(NEW_FILES_MAX) };
+        let left =
+            self.scope().sort(results, &Survey { destination: &self, results, largest }, budget);
+
+        for (path, reason) in &left {
+            tracing::debug!(path = ?String::from_utf8_lossy(path), ?reason, "left on its node");
+        }
+        Self { left_on_node: Arc::new(left), ..self }
+    }
+
+    pub(super) fn admits(&self, entry: &Entry) -> bool {
+        !self.left_on_node.contains_key(entry.path.as_slice())
+    }
+
+    /// Whether the scope lets the job's deletion of a path through.
+    pub(super) fn admits_deletion(&self, path: &[u8]) -> bool {
+        self.scope() == Scope::Named || self.scope().deletes(path, self.here(path))
+    }
+
+    pub(super) fn here(&self, path: &[u8]) -> Here {
+        let Some(found) = self.look(path) else { return Here::Nothing };
+        let is_file = FileType::from_raw_mode(found.st_mode).is_file();
+        if is_folder(&found) {
+            Here::Obstacle
+        } else if self.is_unedited_download(path, &found) {
+            Here::Download
+        } else if is_file && found.st_mode & 0o100 != 0 {
+            Here::OwnProgram
+        } else {
+            Here::OwnFile
+        }
+    }
+}
+
+impl Survey<'_> {
+    /// Whether what is in the way of a path goes first, because the job has deleted it.
+    fn makes_way(&self, path: &[u8]) -> bool {
+        let removed = || self.results.removed.iter().map(|removed| removed.as_slice());
+        self.destination.scope() == Scope::Agreed
+            && ancestors(path).any(|above| {
+                self.destination.admits_deletion(above) && removed().any(|path| path == above)
+            })
+    }
+}
+
+impl Directory for Survey<'_> {
+    fn here(&self, Entry { path, kind, .. }: &Entry) -> Here {
+        let is_folder = *kind == Kind::Folder;
+        let folder = self.destination.folder(if is_folder { path } else { split(path).0 }, false);
+        let here = match folder {
+            Err(error) if error.kind() != ErrorKind::NotFound => Here::Obstacle,
+            Ok(_) if !is_folder => self.destination.here(path),
+            _ => Here::Nothing,
+        };
+        if here == Here::Obstacle && self.makes_way(path) { Here::Nothing } else { here }
+    }
+
+    fn has_same(&self, entry: &Entry) -> bool {
+        self.destination.holds(entry)
+    }
+
+    fn has_own_files(&self, folder: &[u8]) -> bool {
+        let Ok(open) = self.destination.folder(folder, false) else { return false };
+        Dir::read_from(open).into_iter().flatten().flatten().any(|entry| {
+            let name = entry.file_name().to_bytes();
+            let here = || self.destination.here(&join(folder, name));
+            !name.starts_with(UNFINISHED) && matches!(here(), Here::OwnFile | Here::OwnProgram)
+        })
+    }
+
+    fn is_cut(&self, entry: &Entry) -> bool {
+        let Some(interrupted) = self.destination.interrupted else { return false };
+        let largest = self.largest.get(&letters(&entry.path));
+        largest.is_some_and(|largest| interrupted.has_cut(entry, *largest))
+    }
+}

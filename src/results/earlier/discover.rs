@@ -1,0 +1,168 @@
+//! Fills an empty index from what the daemon knows: the index may have been deleted, or the project
+//! may be a copy of another one.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use futures::future::join_all;
+use serde_bytes::ByteBuf;
+
+use super::Search;
+use super::observe::JOBS_MAX;
+use crate::api::disk::DiskKind;
+use crate::api::{JobView, Results};
+use crate::client::project::Tracked;
+use crate::model::order::Order as _;
+use crate::model::results::{NEW_BYTES_MAX, Wanted};
+use crate::model::time::WallTime;
+use crate::results::account::Account;
+use crate::results::arrival::Arrival;
+use crate::results::index::{Common, IndexedJob};
+use crate::results::indexes::index_of;
+use crate::results::limits;
+use crate::results::scope::{Reason, Scope};
+use crate::results::wanted::{option_values, patterns_of};
+
+/// So many of the user's latest jobs are looked at, whatever their project.
+const SHOWN_MAX: usize = 32;
+
+impl Search<'_> {
+    /// Adds the user's jobs that may have newer results than this directory.
+    pub(super) async fn discover(&self) {
+        if self.index.jobs().iter().any(|job| job.scope() != Scope::Plain) {
+            return;
+        }
+        let mut listed = self.client.own_jobs().await.unwrap_or_default();
+        listed.retain(|job| job.details.service.is_none() && self.index.job(&job.id).is_none());
+        listed.order_by_key(|job| std::cmp::Reverse(job.submitted.clone()));
+        // A list does not have the directories.
+        let shown = listed.iter().take(SHOWN_MAX).map(|job| self.client.job(&job.id));
+        let jobs: Vec<_> = join_all(shown).await.into_iter().flatten().collect();
+        let (own, others): (Vec<_>, Vec<_>) =
+            jobs.iter().partition(|job| self.folder_of(job).is_some());
+
+        let mut found = Vec::new();
+        for job in own.iter().take(JOBS_MAX) {
+            found.extend(self.entry_of_own(job).await);
+        }
+        for job in others.iter().filter(|job| job.state.is_ended()).take(JOBS_MAX) {
+            found.extend(self.entry_of_original(job).await);
+        }
+        for job in found.iter().rev() {
+            self.index.add_if_new(job);
+        }
+    }
+
+    /// Where a job has started in this project, if it has.
+    fn folder_of<'a>(&self, job: &'a JobView) -> Option<&'a Path> {
+        let directory = Path::new(job.command_line.as_ref()?.directory.as_ref()?);
+        let folder = directory.strip_prefix(&self.root).ok()?;
+        // Another project may be below this one.
+        let mut between = directory.ancestors().take_while(|above| *above != self.root);
+        let is_own = !between.any(|above| above.join(".git").exists())
+            && option_values(job, "--chdir=").next().is_none();
+        is_own.then_some(folder)
+    }
+
+    /// `None` if the results of a job of this project have arrived. Its user may have deleted them.
+    async fn entry_of_own(&self, job: &JobView) -> Option<IndexedJob> {
+        let folder = self.folder_of(job)?;
+        let patterns = patterns_of(job, &self.root, folder);
+        let mut results = Results::of_new_files("".into(), folder.as_os_str().as_bytes());
+        let mut indexed = IndexedJob {
+            id: job.id.clone(),
+            is_inferred: job.details.infers_results,
+            ..IndexedJob::default()
+        };
+        let is_plain = patterns.is_empty();
+        if !is_plain {
+            results.named.clone_from(&patterns);
+            results.wanted = Wanted { patterns, bytes_max: u64::MAX, ..results.wanted };
+        }
+        indexed.results = results;
+
+        match Arrival::of(job, None) {
+            Arrival::Coming | Arrival::Late => return Some(indexed),
+            Arrival::Unknown if !job.state.is_ended() => return (!is_plain).then_some(indexed),
+            Arrival::Ended if !is_plain => return None,
+            _ if job.files_removed.is_some() || job.node.is_none() => return None,
+            _ => {}
+        }
+        let items = self.client.items_of(&job.id, job.node.as_deref()).await;
+        let (_, item) = items.first()?;
+        if is_plain && item.kind == DiskKind::Unnamed && item.bytes > limits::bytes(NEW_BYTES_MAX) {
+            let account = Account::of_all(Reason::TooMuch);
+            return Some(IndexedJob { has_arrived: true, account, ..indexed });
+        }
+        (item.kind == DiskKind::Undelivered).then_some(indexed)
+    }
+
+    /// The entry of a job of another directory, if this project was copied from there before the
+    /// job's results had arrived. The sign is an earlier version of one of those results.
+    async fn entry_of_original(&self, job: &JobView) -> Option<IndexedJob> {
+        let directory = Path::new(job.command_line.as_ref()?.directory.as_ref()?);
+        let (original, indexed) = directory.ancestors().map(index_of).find_map(|index| {
+            let indexed = index.job(&job.id)?;
+            Some((index, indexed))
+        })?;
+        let own = &self.start.results()?.wanted.patterns;
+        let is_alike = indexed.scope() != Scope::Plain && indexed.results.wanted.patterns == *own;
+        let was_on_way = |copied: WallTime| {
+            indexed.submitted <= copied && (!indexed.has_arrived || copied <= indexed.arrived)
+        };
+        let is_newer = self.time_of_birth().map_or(!indexed.has_arrived, was_on_way);
+        if !is_alike || !is_newer || job.node.is_none() && job.array.is_none() {
+            return None;
+        }
+
+        let mut files: Vec<(ByteBuf, Common)> = original.files_in(b"");
+        files.retain(|(_, common)| common.job == job.id);
+        for (path, common) in files {
+            self.index.set_common(&path, Common { stamp: None, ..common });
+        }
+        let indexed = IndexedJob {
+            is_of_original: true,
+            submitted: WallTime::default(),
+            downloader: None,
+            ..indexed
+        };
+        // A copy that was made during the job may be meant to keep its step.
+        let may_continue = !indexed.has_arrived
+            && job.array.is_none()
+            && !self.client.is_any_node_away(job).await
+            && self.has_version_of(&indexed, job).await == Some(true);
+        if !may_continue {
+            self.progress.message(&format!(
+                "the job starts without the results of job {}, which were meant for {}; if this is \
+                 a copy of that directory, first run: gpuvine pull {0} --to .",
+                job.id,
+                directory.display()
+            ));
+            return None;
+        }
+        Some(indexed)
+    }
+
+    fn time_of_birth(&self) -> Option<WallTime> {
+        let birth = self.root.metadata().ok()?.created().ok()?.duration_since(UNIX_EPOCH).ok()?;
+        // The times of files are coarser than the clock.
+        Some(WallTime(u64::try_from(birth.as_millis()).ok()? + 10))
+    }
+
+    async fn has_version_of(&self, indexed: &IndexedJob, job: &JobView) -> Option<bool> {
+        let lender = self.list(indexed, job, &[]).await.ok()?.ok()?;
+        let root = self.root.clone();
+        let missing = lender.difference().await.ok()?.missing;
+        let has_version = lender.blocking(move |destination, _| {
+            // All clones of a repository have its tracked files.
+            let tracked = Tracked::of(&root);
+            missing.iter().any(|entry| {
+                destination.replaces(&entry.path, entry)
+                    && !tracked.has(&root.join(OsStr::from_bytes(&entry.path)))
+            })
+        });
+        has_version.await.ok()
+    }
+}

@@ -1,0 +1,139 @@
+//! Each file that a job leaves is here, or it is named and `gpuvine pull` brings it.
+
+use std::fs;
+
+use super::{gpuvine, read};
+use crate::inference::outside::{give_to_user, users_project};
+use crate::inference::question::in_terminal;
+use crate::isolation::each_kind;
+use crate::support::desk::Desk;
+use crate::support::{code, lacks, mesh, text};
+
+#[deadline::test]
+async fn files_in_dist_and_build_arrive_and_code_there_is_named() {
+    let script = "mkdir -p dist build; echo 1 | tee dist/model.bin build/table.csv build/a.o";
+    let desk = Desk::new(&[("train.sh", script)]).await;
+    for options in ["", "--auto"] {
+        let run =
+            format!("gpuvine run -q {options} sh train.sh; rm dist/model.bin build/table.csv");
+        desk.prints(&run, &["left on the node: build/a.o (hidden, or code)"]).await;
+    }
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn clean_leaves_the_only_copy_and_each_view_names_it() {
+    let script = "echo 1 > made.py; mv notes.txt notes.py; echo 1 > a.log";
+    let desk = Desk::new(&[("train.sh", script), ("notes.txt", "mine")]).await;
+    desk.run("gpuvine run -J a --auto sh train.sh; submit -J b sh train.sh").await;
+    let line = "left on the node: made.py, notes.py (hidden, or code)";
+    assert_eq!(desk.run("gpuvine wait -q a b").await.matches(line).count(), 2);
+    for view in ["show a", "show b", "jobs"] {
+        desk.prints(&format!("gpuvine {view}"), &[line]).await;
+    }
+
+    desk.prints("cat notes.txt; gpuvine clean", &["mine", "may be your only copy"]).await;
+    desk.prints("gpuvine pull a; cat notes.py", &["mine"]).await;
+    assert!(!desk.run("gpuvine show a").await.contains("left on"));
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn build_files_and_lists_of_packages_wait_for_pull() {
+    let names = ["CMakeLists.txt", "kernel.cxx", "../other/requirements.txt"];
+    let script = format!("echo job | tee {}", names.join(" ").replace("../other", "$2"));
+    let desk = Desk::new(&[("train.sh", &script), (names[0], "mine"), (names[1], "mine")]).await;
+    let run = "mkdir ../other; gpuvine run -J a --auto sh train.sh --out-dir ../other";
+    desk.prints(run, &["other/requirements.txt, CMakeLists.txt, kernel.cxx (hidden, or code)"])
+        .await;
+    assert_eq!(desk.run("cat CMake* kernel*; ls ../other").await, "minemine");
+
+    desk.run("gpuvine pull a").await;
+    assert_eq!(names.map(|name| read(desk.folder.join(name))), ["job\n"; 3]);
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn what_a_job_changes_in_inferred_data_comes_back() {
+    each_kind(async |mesh| {
+        let script = "set -e; echo new > data/new.csv; mv notes.txt data/; rm data/1.png
+            mv data/4.png data/moved.png; echo new > data/next
+            mv data/next data/2.png; echo new > $2/clean.csv";
+        let root = users_project(mesh, script);
+        let outside = crate::files::project(mesh, "datasets", &[("raw.csv", "raw")]);
+        fs::create_dir(root.join("data")).unwrap();
+        for (path, text) in [(".gitignore", "data/"), ("notes.txt", "mine")] {
+            fs::write(root.join(path), text).unwrap();
+        }
+        for number in 0..2_001 {
+            fs::write(root.join(format!("data/{number}.png")), "old").unwrap();
+        }
+        give_to_user(mesh, &root);
+        give_to_user(mesh, &outside);
+
+        let line = format!("run -G0 --auto sh train.sh --data-dir {}", outside.display());
+        let output = gpuvine(&mesh.nodes[0], &root, &line.split(' ').collect::<Vec<_>>()).await;
+        let told = text(&output.stderr);
+        // Without overlays, data is read-only.
+        if !told.contains("Read-only file system") {
+            let files = ["new.csv", "notes.txt", "2.png", "moved.png"]
+                .map(|it| read(root.join("data").join(it)));
+            assert_eq!(files, ["new\n", "mine", "new\n", "old"], "{told}");
+            assert_eq!(read(outside.join("clean.csv")), "new\n", "{told}");
+            assert!(
+                !root.join("data/1.png").exists() && !root.join("notes.txt").exists(),
+                "{told}"
+            );
+        }
+    })
+    .await;
+}
+
+#[deadline::test]
+async fn a_model_in_tmp_that_no_argument_names_is_kept() {
+    each_kind(async |mesh| {
+        let root = users_project(mesh, "mkdir /tmp/run-$$; echo 1 > /tmp/run-$$/model.pt");
+        let alpha = &mesh.nodes[0];
+        let output = gpuvine(alpha, &root, &["run", "-qG0", "-Ja", "sh", "train.sh"]).await;
+        let told = text(&output.stderr);
+        assert!(told.contains("model.pt (written outside of the project)"), "{told}");
+
+        assert_eq!(code(&gpuvine(alpha, &root, &["pull", "--all", "a"]).await), 0);
+        let kept = crate::files::files_in(&root.join("job-tmp"));
+        assert_eq!(kept.iter().map(read).collect::<Vec<_>>(), ["1\n"]);
+    })
+    .await;
+}
+
+#[deadline::test]
+async fn a_shell_that_has_changed_a_notebook_offers_it() {
+    if lacks("script") {
+        return;
+    }
+    let mesh = mesh(&[("alpha", "none")]).await;
+    let root = super::project(&mesh, &[("a.ipynb", "old"), ("save.sh", "echo new > a.ipynb")]);
+    let shown = in_terminal(&mesh.nodes[0], &root, "run -G0 --tty sh save.sh", "\n").await;
+    assert!(shown.contains("a.ipynb (would replace your files)"), "{shown}");
+    assert_eq!(read(root.join("a.ipynb")), "new\n");
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn the_model_of_a_local_trial_leads_to_the_question() {
+    if lacks("script") {
+        return;
+    }
+    let mesh = mesh(&[("alpha", "none")]).await;
+    let root = super::project(&mesh, &[("model.pt", "trial"), ("train.sh", "echo job > model.pt")]);
+    let shown = in_terminal(&mesh.nodes[0], &root, "run -G0 sh train.sh", "\n").await;
+    assert_eq!(read(root.join("model.pt")), "job\n", "{shown}");
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_limit_that_leaves_out_an_addition_is_named() {
+    let desk = Desk::new(&[("train.sh", "")]).await;
+    let run = "mkdir ../outs; gpuvine run --auto sh train.sh $(seq -f '--out-dir ../outs/%g' 9)";
+    desk.prints(run, &["runs without ../outs/9: gpuvine adds at most 8 outside paths"]).await;
+    desk.mesh.stop().await.unwrap();
+}

@@ -1,0 +1,135 @@
+//! A job starts with what the jobs before it have written, wherever that is.
+
+use std::fs;
+
+use crate::support::Fifo;
+use crate::support::desk::Desk;
+
+/// Counts its runs in the folder `$1`, which has to have a mark and a model of `$2` bytes.
+const TRAIN: (&str, &str) = (
+    "train.sh",
+    "[ $1 != --outdir ] || shift; mkdir -p $1; cd $1
+    [ -e .complete ] && [ -e .state.json ] && [ -e model.pt ] && step=$(cat step)
+    echo $((step + 1)) | tee step .complete .state.json; echo from step $((step))
+    head -c ${2:-1} /dev/urandom > model.pt",
+);
+
+/// Removes the index of the project.
+const FORGET: &str = "rm -r ${XDG_STATE_HOME:-~/.local/state}/gpuvine-results";
+
+#[deadline::test]
+async fn files_beyond_the_limit_are_named_and_go_to_the_next_job() {
+    let script = "ls runs/shards 2>&- | wc -l; mkdir -p runs/shards; echo 1 > runs/train.log
+        cd runs/shards; [ -e 1 ] || seq 10001 | xargs touch";
+    let desk = Desk::new(&[("train.sh", script)]).await;
+    let named = ["left on the node: runs/shards/ (without --out, the limits are 2"];
+    desk.prints("gpuvine run sh train.sh; test -e runs/train.log -a ! -e runs/shards", &named)
+        .await;
+
+    desk.prints("gpuvine run --explain sh train.sh", &["runs/train.log, runs/shards/"]).await;
+    desk.prints("gpuvine run --auto sh train.sh", &["\n10001\n"]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn hidden_files_of_a_checkpoint_go_to_the_next_job() {
+    let desk = Desk::new(&[TRAIN, (".gitignore", "runs/")]).await;
+    for step in 0..3 {
+        desk.prints("gpuvine run --auto sh train.sh runs", &[&format!("from step {step}")]).await;
+    }
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_large_checkpoint_outside_of_the_project_goes_to_the_next_job() {
+    let desk = Desk::new(&[TRAIN]).await;
+    for step in 0..2 {
+        let run = "gpuvine run --auto sh train.sh --outdir ../exp 9000000";
+        desk.prints(run, &[&format!("from step {step}")]).await;
+    }
+    desk.mesh.stop().await.unwrap();
+}
+
+/// Runs a first job to its end, and a second one whose `gpuvine run` is killed in its download.
+async fn with_results_on_node() -> Desk {
+    let desk = Desk::new(&[TRAIN]).await;
+    desk.run("gpuvine run --out runs sh train.sh runs").await;
+    let [started, go_on] = ["started", "go-on"].map(|name| Fifo::new(desk.mesh.root().join(name)));
+    let (started, go_on) = (started.path.display(), go_on.path.display());
+    desk.run(&format!(
+        "gpuvine run -J b --out runs -- sh -c 'echo > {started}; read go < {go_on}; sh train.sh runs' &
+        read started < {started}; kill -STOP $!; echo > {go_on}
+        gpuvine wait b; kill -KILL $!; wait; test $(cat runs/step) = 1"
+    ))
+    .await;
+    desk
+}
+
+#[deadline::test]
+async fn without_the_index_the_daemon_knows_the_job_before() {
+    let desk = with_results_on_node().await;
+    desk.prints(&format!("{FORGET}; gpuvine run --out runs sh train.sh runs"), &["from step 2"])
+        .await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_copy_of_the_project_continues_and_another_project_does_not() {
+    let desk = with_results_on_node().await;
+    let run = "gpuvine run --out runs sh train.sh runs";
+    desk.prints(&format!("cp -r . ../copy; cd ../copy; {run}"), &["from step 2"]).await;
+    desk.prints(&format!("mkdir ../new; cp train.sh ../new; cd ../new; {run}"), &["from step 0"])
+        .await;
+    desk.prints(run, &["from step 2"]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_job_starts_with_the_results_of_an_array_that_has_just_ended() {
+    let desk = Desk::new(&[TRAIN]).await;
+    let run = "submit -J a --array 0 --out runs sh train.sh runs 20000000
+        until gpuvine show a | grep -q '^state *succeeded'; do :; done
+        gpuvine run --out runs sh train.sh runs";
+    desk.prints(run, &["from step 1"]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_job_gets_all_or_none_of_the_files_that_are_arriving() {
+    let script = "mkdir $1; cd $1; seq 1500 | xargs touch";
+    let desk = Desk::new(&[("write.sh", script), ("count.sh", "ls $1 2>&- | wc -l")]).await;
+    for (folder, options, count) in [("a", "", "0\n"), ("b", "--auto", "1500\n")] {
+        let run = format!(
+            "submit -J {folder} sh write.sh {folder} >/dev/null; until [ -e {folder}/1 ]; do :; done
+            gpuvine run -q {options} sh count.sh {folder}"
+        );
+        assert_eq!(desk.run(&run).await, count);
+    }
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn the_latest_folder_has_the_latest_change_time_in_the_job() {
+    let desk = Desk::new(&[("runs/exp9/model.pt", ""), ("runs/exp10/model.pt", "")]).await;
+    let old = fs::File::open(desk.folder.join("runs/exp9")).unwrap();
+    old.set_modified(std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_000_000)).unwrap();
+    assert_eq!(desk.run("gpuvine run -q --out runs ls -ct runs").await, "exp10\nexp9\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_held_job_follows_the_rerun_of_a_job_that_has_succeeded() {
+    let desk = Desk::new(&[("prepare.sh", "echo old > work")]).await;
+    desk.run(
+        "submit -J prepare --out work sh prepare.sh
+        submit -J train --hold --after prepare cat work; gpuvine wait prepare
+        echo 'echo new > work' > prepare.sh",
+    )
+    .await;
+    desk.prints("gpuvine rerun prepare", &["(train) follows as job"]).await;
+    let printed = desk
+        .run("(gpuvine release train; gpuvine wait train) >/dev/null; gpuvine logs train")
+        .await;
+    assert!(printed.ends_with("new\n"), "{printed}");
+    desk.mesh.stop().await.unwrap();
+}
