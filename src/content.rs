@@ -44,8 +44,6 @@ mod user_links;
 mod verify;
 mod whole;
 
-use std::io;
-
 use bytesize::ByteSize;
 
 pub(crate) use self::appendix::{Appendix, RankReport};
@@ -69,6 +67,7 @@ pub(crate) use self::store::Store;
 pub(crate) use self::user_links::{may_follow, may_write};
 pub(crate) use self::whole::{Writers, has_writer};
 use crate::model::files::FileHash;
+pub(crate) use crate::model::files::hash_file;
 use crate::model::time::Duration;
 use crate::wire::stream::{Duplex, TaskStream, impatient};
 
@@ -93,11 +92,4 @@ pub(crate) fn rate_and_rest(done: u64, left: u64, time: Duration) -> String {
 /// The hash of a content that is in memory.
 pub(crate) fn hash(content: &[u8]) -> FileHash {
     FileHash(blake3::hash(content).into())
-}
-
-/// The hash and the length of a file.
-pub(crate) fn hash_file(file: impl io::Read) -> io::Result<(FileHash, u64)> {
-    let mut hasher = blake3::Hasher::new();
-    hasher.update_reader(file)?;
-    Ok((FileHash(hasher.finalize().into()), hasher.count()))
 }

@@ -14,15 +14,15 @@
 //!    are not here: wait, download them first, fetch them from their nodes, start without them, or
 //!    refuse. `earlier.rs` observes those jobs and carries out the plan.
 //!
-//! The rule, the scope, the account and the plan do no I/O.
+//! These four do no I/O. The scope gets its facts about local files through a trait.
 //!
 //! `download.rs` is the only download of results. It applies the scope and the rule, flushes the
 //! files, records the account, and confirms to the nodes what they may remove. `run`, the daemon's
 //! deliveries, arrays, shared paths, `pull` and the plan all use it. The bytes are written by
 //! `content/destination.rs`, which gives the files of a checkpoint their names together.
 //!
-//! The index (`index.rs`) stores the accounts and the hashes of one project. It is a cache: without
-//! it, a result may get a second name, but no file is lost.
+//! The index (`index.rs`) stores the accounts and the hashes of one project. Without the index, a
+//! result may get a second name, and only the nodes know what they keep. No file is lost.
 
 pub(crate) mod account;
 pub(crate) mod arrival;

@@ -27,7 +27,7 @@ use crate::model::results::Wanted;
 use crate::model::results::literal;
 use crate::model::shell_command::ShellCommand;
 use crate::model::text::{escape_glob, printable};
-use crate::results::indexes::index_of;
+use crate::results::indexes::has_only_unasked;
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -121,8 +121,9 @@ async fn get(
     let cannot = |error: io::Error| {
         Failure::usage(format!("cannot write {}: {error}", printable(&to.to_string_lossy())))
     };
+    // A script that ends with `gpuvine cp JOB:runs runs` expects no `runs` from a download.
     let is_same_name = to.file_name().is_some_and(|name| name == pattern);
-    let (top, name) = match to.is_dir() && !(is_only && is_same_name && is_unasked(to)) {
+    let (top, name) = match to.is_dir() && !(is_only && is_same_name && has_only_unasked(to)) {
         true => (to, None),
         false if pattern.is_empty() && is_only => {
             std::fs::create_dir(to).map_err(cannot)?;
@@ -166,17 +167,6 @@ async fn get(
     }
     printer.message(&received(&receipt));
     Ok(left_out.is_empty())
-}
-
-/// Whether only the download of a job without `--out` has created a folder. A script that ends with
-/// `gpuvine cp JOB:runs runs` does not expect that folder.
-fn is_unasked(folder: &Path) -> bool {
-    let Ok(folder) = folder.canonicalize() else { return false };
-    folder.ancestors().skip(1).any(|root| {
-        let path = folder.strip_prefix(root).unwrap_or(&folder).as_os_str().as_bytes();
-        let path = [path, b"/"].concat();
-        index_of(root).unasked().iter().any(|(created, _)| *created == path)
-    })
 }
 
 /// Whether a file is written into what is there: standard output, a device, a pipe or the file

@@ -423,6 +423,9 @@ impl Pull<'_> {
         let element = self.elements.get(&task.task);
         let index = (self.is_indexed || element.is_some()).then(|| index_of(&root));
         let indexed = index.as_ref().and_then(|index| index.job(&self.job)).unwrap_or_default();
+        // The kept files have held back the deletions to which the user has agreed.
+        let deletes =
+            indexed.is_inferred && indexed.has_kept() && self.is_indexed && self.has_succeeded;
         let indexed = IndexedJob { id: self.job.clone(), is_inferred: false, ..indexed };
         let results = Results { root: root.clone(), wanted: wanted.clone(), ..Results::default() };
         let download = Download::new(results, indexed, index.clone())?;
@@ -434,6 +437,7 @@ impl Pull<'_> {
             id: element.map_or(&self.job, |element| &element.id).clone(),
             suffix: element.map_or_else(|| format!("job-{job}"), |element| element.suffix.clone()),
             has_succeeded: !self.is_indexed || self.has_succeeded,
+            deletes,
             is_pulled: true,
             is_backup: service.is_some(),
             ..Origin::default()
@@ -458,7 +462,7 @@ impl Pull<'_> {
             }
             None => download.fetch_telling(files, &origin, &what, &mut notice).await?,
         };
-        if service.is_some() && self.to.is_some() && destination.has_kept() {
+        if service.is_some() && self.to.is_some() && destination.has_conflicts() {
             let why = "a file of the earlier backup was changed here; give --to a new directory";
             left_out.push((Default::default(), why.to_owned()));
         }
@@ -471,6 +475,7 @@ impl Pull<'_> {
             index.set_account(&self.job, &received.account);
         }
         received.notes.iter().for_each(|note| self.printer.message(note));
+        self.sum.deleted += received.receipt.deleted;
         self.sum.files += received.receipt.files;
         self.sum.bytes += received.receipt.bytes;
         Ok(received)

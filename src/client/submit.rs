@@ -304,7 +304,7 @@ impl Sender<'_> {
         let new_files = new_files.and_then(|project| new_files_of(&mut submit, project));
         let expected = match (&results, &new_files) {
             (Some(results), _) => {
-                Some(resumed.finish(&mut submit, results, &sent, self.client).await?)
+                Some(resumed.finish(&mut submit, results, &sent, self.client, self.progress).await?)
             }
             (None, Some(files)) => {
                 let job = IndexedJob { follows: draft.follows, ..IndexedJob::default() };

@@ -96,7 +96,7 @@ struct State {
     /// How many files of the user were deleted.
     deleted: usize,
     /// The files that were not replaced, and why.
-    kept: BTreeMap<Vec<u8>, Conflict>,
+    conflicts: BTreeMap<Vec<u8>, Conflict>,
     /// The new names of the earlier results that have made room.
     set_aside: Vec<Vec<u8>>,
     /// Links that were not created, and why.
@@ -187,7 +187,7 @@ impl Destination {
             own.path != **here && arrived.contains_key(own.path.as_slice())
         };
         let beside = state.own.iter().filter(is_beside).map(|(here, own)| {
-            let why = state.kept.get(own.path.as_slice()).copied();
+            let why = state.conflicts.get(own.path.as_slice()).copied();
             (printable_bytes(here), why.unwrap_or(Conflict::Changed))
         });
         Receipt {
@@ -208,8 +208,8 @@ impl Destination {
     }
 
     /// Whether a file here has kept a result from its name.
-    pub(crate) fn has_kept(&self) -> bool {
-        !self.state.lock().kept.is_empty()
+    pub(crate) fn has_conflicts(&self) -> bool {
+        !self.state.lock().conflicts.is_empty()
     }
 
     /// The path of an entry here.

@@ -78,6 +78,10 @@ impl Selection {
         Self(vec![Pattern { literal: Vec::new(), glob: None, depth: usize::MAX }])
     }
 
+    pub(crate) fn is_everything(&self) -> bool {
+        self.0.iter().any(|pattern| pattern.glob.is_none())
+    }
+
     /// Whether a file is meant: a pattern matches it, or a folder that it is in.
     pub(crate) fn has(&self, path: &[u8]) -> bool {
         let mut above = Some(path);

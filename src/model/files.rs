@@ -29,6 +29,13 @@ const NAME_MAX: usize = 255;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct FileHash(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
+/// The hash and the length of a file.
+pub(crate) fn hash_file(file: impl std::io::Read) -> std::io::Result<(FileHash, u64)> {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update_reader(file)?;
+    Ok((FileHash(hasher.finalize().into()), hasher.count()))
+}
+
 impl fmt::Display for FileHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (halves, _) = self.0.as_chunks();

@@ -88,12 +88,12 @@ pub struct Results {
     /// The same as the user has written them.
     pub named: Vec<String>,
     /// When the job was submitted, in seconds and nanoseconds by the clock of the file system.
-    /// Files that were changed later are not replaced.
+    /// Daemons before 0.5 replace no file that was changed later. Later daemons compare hashes.
     pub since: (i64, i64),
     /// Whether files were sent with the job. Only then do elements of an array share folders.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_project: bool,
-    /// Files and folders that were here and that the job has not got. They are not replaced.
+    /// Files and folders that were here and that the job has not got, for daemons before 0.5.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsent: Vec<ByteBuf>,
 }

@@ -33,6 +33,8 @@ pub(crate) struct Account {
     pub(crate) kept: Vec<Kept>,
     /// The first files that no download can bring, each with its cause.
     pub(crate) lost: Vec<String>,
+    /// Names the files that the job has deleted, and that are still here.
+    pub(crate) undeleted: String,
 }
 
 /// A file, or some of the files in a folder.
@@ -61,14 +63,14 @@ impl Account {
             kept.extend(entries.chunks(size).map(|entries| Kept::of(reason, entries)));
         }
         let mut account = Self::default();
-        account.add(Self { kept, lost: Vec::new() });
+        account.add(Self { kept, ..Self::default() });
         account
     }
 
     /// For a job none of whose files was downloaded.
     pub(super) fn of_all(reason: Reason) -> Self {
         let all = Kept { reason, path: ByteBuf::new(), is_folder: true, bytes: 0 };
-        Self { kept: vec![all], lost: Vec::new() }
+        Self { kept: vec![all], ..Self::default() }
     }
 
     pub(super) fn add(&mut self, other: Self) {
@@ -85,13 +87,23 @@ impl Account {
         self.kept = places.into_values().collect();
         self.lost.extend(other.lost);
         self.lost.truncate(LOST_MAX);
+        if self.undeleted.is_empty() {
+            self.undeleted = other.undeleted;
+        }
     }
 
-    /// Names the kept files of a job, and says how to get them.
+    /// Names the changes of a job that its scope has held back, and says how to get its files.
     pub(crate) fn kept_line(&self, job: &str) -> Option<String> {
         let whole = split_element(job).map_or(job, |(whole, _)| whole);
-        let kept = self.kept_names()?;
-        Some(format!("left on the node: {kept}; to get the files: gpuvine pull {whole}"))
+        let kept = self.kept_names();
+        let kept = kept.map(|kept| {
+            format!("left on the node: {kept}; to get the files: gpuvine pull {whole}")
+        });
+        let undeleted = Some(&self.undeleted).filter(|names| !names.is_empty());
+        let undeleted = undeleted.map(|names| format!("deleted only in the job: {names}"));
+
+        let parts: Vec<_> = undeleted.into_iter().chain(kept).collect();
+        (!parts.is_empty()).then(|| parts.join("; "))
     }
 
     /// One line about all files that are not here.

@@ -1,5 +1,6 @@
 //! Says whether the download of a job's results has ended. No other code answers that question.
 
+use super::account::Account;
 use super::index::IndexedJob;
 use super::indexes::account_of;
 use crate::api::{DeliveryState, JobView};
@@ -50,6 +51,13 @@ fn has_downloader(indexed: &IndexedJob) -> bool {
 
 /// What a view says about the results of a job. Blocks.
 pub(crate) fn describe(job: &JobView) -> Option<String> {
-    let missing = || account_of(&job.id)?.line(&job.id);
-    crate::api::messages::results(job).or_else(|| job.state.is_ended().then(missing)?)
+    let stored = crate::api::messages::results(job);
+    // The daemon's text has the lost files.
+    let line = |account: Account| match stored {
+        Some(_) => account.kept_line(&job.id),
+        None => account.line(&job.id),
+    };
+    let missing = job.state.is_ended().then(|| account_of(&job.id)).flatten().and_then(line);
+    let parts: Vec<_> = stored.into_iter().chain(missing).collect();
+    (!parts.is_empty()).then(|| parts.join("; "))
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 pub(crate) use self::report::{Received, nodes_of};
 use super::account::Account;
 use super::index::{IndexedJob, ResultIndex};
-use super::scope::Scope;
+use super::scope::{Budget, Scope};
 use crate::api::client::Client;
 use crate::api::disk::Delivered;
 use crate::api::{Code, JobStatus, JobView};
@@ -56,7 +56,9 @@ pub(crate) struct Origin {
     pub(crate) deletes: bool,
     /// Whether another job has failed in the same folder, and may have deleted files there.
     pub(crate) follows_failure: bool,
-    /// Whether the user has asked for the files. `gpuvine pull` deletes nothing.
+    /// What other folders of the job have used of its budget.
+    pub(crate) spent: Budget,
+    /// Whether the user has asked for the files.
     pub(crate) is_pulled: bool,
     /// Whether no file gets its name before all files have arrived.
     pub(crate) is_backup: bool,
@@ -127,6 +129,7 @@ impl Download {
             job: self.entry(origin),
             index: self.index.clone(),
             scope: if origin.is_pulled { Scope::Named } else { self.scope() },
+            spent: origin.spent,
             suffix: origin.suffix.clone(),
             attempt: origin.attempt,
             has_restarted: origin.has_restarted,
@@ -144,6 +147,11 @@ impl Download {
         }
         let id = split_element(&origin.id).map_or(origin.id.as_str(), |(whole, _)| whole);
         Arc::new(IndexedJob { id: id.into(), ..IndexedJob::clone(&self.job) })
+    }
+
+    /// Lets later jobs know of a job whose files cannot be downloaded now.
+    pub(crate) fn postpone(&self, job: &JobView) {
+        self.index.iter().for_each(|index| index.add_if_new(&self.entry(&Origin::of(job))));
     }
 
     /// Gets what a job or its ended elements have written so far. `journal` lets later processes
@@ -297,7 +305,7 @@ fn deletions(
     // The user must not end up with neither the old checkpoint nor the new one.
     let has_lost =
         !origin.is_early && left_out.iter().any(|(_, why)| Omission::parse(why) != Omission::Link);
-    if !has_some || has_lost || origin.is_pulled {
+    if !has_some || has_lost || origin.is_pulled && !origin.deletes {
         return BTreeSet::new();
     }
 

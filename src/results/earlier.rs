@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use futures::future::try_join_all;
 
-use self::observe::{Lender, Watched};
+use self::observe::{KEEPING_CODE_MAX, Lender, Watched};
 use super::download::nodes_of;
 use super::index::{IndexedJob, ResultIndex};
 use super::indexes::{follow_rename, index_of};
@@ -26,6 +26,7 @@ use crate::client::start_files::StartFiles;
 use crate::clock;
 use crate::content::Selection;
 use crate::model::compat::features::Release;
+use crate::model::pipeline::Lent;
 
 /// Most bytes of the lent paths, which are a part of the job's record.
 const PATH_BYTES_MAX: usize = 24_000;
@@ -148,11 +149,20 @@ impl Resumed {
         results: &Results,
         sent: &Sent,
         client: &Client,
+        progress: &dyn Progress,
     ) -> Result<Expected, Error> {
-        let lent = self.lending.plan(&sent.manifest, &sent.results.excluded);
+        let mut lent = self.lending.plan(&sent.manifest, &sent.results.excluded);
+        let is_too_long = |lent: &Lent| path_bytes(lent) > PATH_BYTES_MAX / KEEPING_CODE_MAX / 2;
+        for Lent { job, .. } in
+            lent.extract_if(.., |it| self.lending.is_optional(it.job) && is_too_long(it))
+        {
+            progress.message(&format!(
+                "the job starts without the files that job {job} has left on its node: they are too \
+                 many to pass on; to get them: gpuvine pull {job}"
+            ));
+        }
         if let Some(most) = lent.iter().max_by_key(|lent| lent.paths.len()) {
-            let paths = lent.iter().flat_map(|lent| &lent.paths);
-            if paths.map(|path| path.len()).sum::<usize>() > PATH_BYTES_MAX {
+            if lent.iter().map(path_bytes).sum::<usize>() > PATH_BYTES_MAX {
                 return Err(not_here(&most.job.to_string(), "they are too many to pass on"));
             }
             let pipeline = submit.details.pipeline.get_or_insert_default();
@@ -263,6 +273,10 @@ impl Search<'_> {
         }
         Ok(lender.filter(|_| !received.account.kept.is_empty()))
     }
+}
+
+fn path_bytes(lent: &Lent) -> usize {
+    lent.paths.iter().map(|path| path.len()).sum()
 }
 
 fn not_here(job: &str, why: &str) -> Error {

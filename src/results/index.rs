@@ -21,9 +21,9 @@ use super::rule::Writer;
 use super::scope::Scope;
 use crate::best_effort;
 use crate::clock;
-use crate::fs::stamp::FileTime;
+use crate::fs::stamp::{FileTime, Stamp};
 use crate::model::cbor;
-use crate::model::files::{FileHash, is_in_or_at};
+use crate::model::files::{FileHash, hash_file, is_in_or_at};
 use crate::model::id::{JobId, split_element};
 use crate::model::order::Order as _;
 use crate::model::results::Results;
@@ -105,6 +105,19 @@ pub(crate) struct Common {
     /// Whether the file has come from a job without results, and its user has not pulled it since.
     #[serde(default, skip_serializing_if = "cbor::is_default")]
     pub(crate) is_unasked: bool,
+}
+
+impl Common {
+    /// Whether a file with this stamp is as the download has left it. Blocks.
+    pub(crate) fn is_at(&self, file: &Path, stamp: Stamp) -> bool {
+        let has_size = self.content.is_some_and(|(_, size)| size == stamp.size);
+        // Without a stamp, the download is giving the file its name. A hard link changes the stamp.
+        let may_be_same =
+            has_size && self.stamp.is_none_or(|(inode, _)| inode == stamp.version().0);
+        let has_content =
+            || file.is_symlink() || File::open(file).and_then(hash_file).ok() == self.content;
+        self.stamp == Some(stamp.version()) || may_be_same && has_content()
+    }
 }
 
 #[derive(Serialize, Deserialize)]

@@ -9,12 +9,14 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use parking_lot::Mutex;
+use serde_bytes::Bytes;
 
 use super::account::Account;
 use super::index::{ResultIndex, link_name};
 use crate::best_effort;
 use crate::client::state_home;
 use crate::content::hash;
+use crate::fs::stamp::Stamp;
 
 /// The indexes that this process has used, so that it reads each record once.
 static OPEN: Mutex<BTreeMap<PathBuf, ResultIndex>> = Mutex::new(BTreeMap::new());
@@ -32,6 +34,26 @@ fn open(path: PathBuf) -> ResultIndex {
 pub(crate) fn account_of(job: &str) -> Option<Account> {
     let index = fs::read_link(folder().join(link_name(job)?)).ok()?;
     Some(open(folder().join(index)).job(job)?.account)
+}
+
+/// Whether the download of a job without `--out` has created a folder and all its files. Blocks.
+pub(crate) fn has_only_unasked(folder: &Path) -> bool {
+    let Ok(folder) = folder.canonicalize() else { return false };
+    folder.ancestors().skip(1).any(|root| {
+        let unasked: BTreeMap<_, _> = index_of(root).unasked().into_iter().collect();
+        let key =
+            |path: &Path| path.strip_prefix(root).unwrap_or(path).as_os_str().as_bytes().to_vec();
+        let is_download = |entry: ignore::DirEntry| {
+            let common = unasked.get(Bytes::new(&key(entry.path())));
+            entry.metadata().is_ok_and(|found| {
+                found.is_dir()
+                    || common.is_some_and(|it| it.is_at(entry.path(), Stamp::from(&found)))
+            })
+        };
+        let mut entries = ignore::WalkBuilder::new(&folder).standard_filters(false).build();
+        unasked.contains_key(Bytes::new(&[key(&folder), b"/".to_vec()].concat()))
+            && entries.all(|entry| entry.is_ok_and(is_download))
+    })
 }
 
 /// Gives a project that was renamed the index that it had under its old path.

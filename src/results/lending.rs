@@ -24,6 +24,8 @@ pub(super) struct Listed {
     pub(super) results: Arc<Manifest>,
     /// If not empty, the job has further results beside these paths.
     pub(super) only: Vec<Vec<u8>>,
+    /// See [`Facts::is_optional`](super::plan::Facts::is_optional).
+    pub(super) is_optional: bool,
 }
 
 impl Lending {
@@ -40,11 +42,15 @@ impl Lending {
         self.sources.iter().any(|(path, job)| job.is_some() && is_in_or_at(path, folder))
     }
 
+    pub(super) fn is_optional(&self, job: JobId) -> bool {
+        self.listed.iter().any(|listed| listed.job == job && listed.is_optional)
+    }
+
     /// Names the lent files with as few paths as possible. The job has the files `sent`, and must
     /// get nothing of the `excluded` paths.
     pub(crate) fn plan(&self, sent: &Manifest, excluded: &BTreeSet<Vec<u8>>) -> Vec<Lent> {
         let mut plan = Vec::new();
-        for Listed { job, phase, results, only } in &self.listed {
+        for Listed { job, phase, results, only, .. } in &self.listed {
             let files = results.entries.iter().filter(|entry| entry.kind != Kind::Folder);
             let paths = files.map(|entry| entry.path.as_slice());
             let (lent, unwanted): (Vec<_>, Vec<_>) =

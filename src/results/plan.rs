@@ -93,6 +93,7 @@ fn action_for(job: &Facts, may_fetch: bool) -> Action {
     let is_coming = job.arrival == Arrival::Coming;
     let is_overdue = job.waited >= FOUND_WITHIN;
     let is_suspended = job.is_attached && job.waited >= ATTACHED_WITHIN;
+    let is_awaited = is_coming && !is_suspended && !(job.is_optional && is_overdue);
     let is_ending = is_coming && job.waited < FINISHED_WITHIN;
     let do_without = |why: &str| match job.is_optional {
         true => start_without(why),
@@ -111,11 +112,11 @@ fn action_for(job: &Facts, may_fetch: bool) -> Action {
         Place::Off { why, .. } if is_overdue || job.is_optional => do_without(why),
         Place::Off { .. } => Action::Wait,
 
-        Place::Elements if is_coming => Action::Wait,
+        Place::Elements if is_awaited => Action::Wait,
         Place::Elements if job.arrival == Arrival::Ended => {
             start_without("they are kept on the nodes of an array")
         }
-        _ if is_coming && !may_fetch && !is_suspended => Action::Wait,
+        _ if is_awaited && !may_fetch => Action::Wait,
         Place::Unlisted(_) | Place::Partial { .. } if is_ending => Action::Wait,
         Place::OnNodes { bytes, .. } if is_ending && *bytes < LARGE_FILE => Action::Wait,
 

@@ -2,7 +2,8 @@
 //! node, and the account names them.
 //!
 //! A node may lie, and a new `conftest.py` or `.envrc` would run on the user's machine. So no
-//! hidden file, program or source file is written or deleted unless `--out` names it.
+//! hidden file, program or source file is written or deleted unless `--out` names it, or a
+//! checkpoint has it.
 
 mod names;
 
@@ -25,7 +26,7 @@ pub(crate) enum Scope {
     Named,
     /// The user has agreed that all changes of the job come back.
     Agreed,
-    /// Only new files and earlier downloads change, within a [`Budget`].
+    /// Only new files and unedited downloads are written or deleted, within a [`Budget`].
     Plain,
 }
 
@@ -49,7 +50,7 @@ impl Reason {
 }
 
 /// The most that a job without `--out` downloads.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Budget {
     pub(crate) bytes: u64,
     pub(crate) files: usize,
@@ -71,8 +72,6 @@ pub(crate) enum Here {
 pub(crate) trait Directory {
     fn here(&self, entry: &Entry) -> Here;
     fn has_same(&self, entry: &Entry) -> bool;
-    /// Whether a folder has a file that no download has brought.
-    fn has_own_files(&self, folder: &[u8]) -> bool;
     /// Whether the job seems to have ended while it was writing this new file.
     fn is_cut(&self, entry: &Entry) -> bool;
 }
@@ -172,7 +171,9 @@ impl<'a> Sorter<'a> {
         }
         let is_program = match kind {
             // On some file systems, all files that a job has got are executable.
-            Kind::File { executable, .. } => *executable && !is_data(path),
+            Kind::File { executable, .. } => {
+                *executable && (self.scope == Scope::Plain || !is_data(path))
+            }
             Kind::Link(to) => resolve(split(path).0, to)
                 .is_none_or(|target| reason_of_name(self.scope, &target).is_some()),
             Kind::Folder => false,
@@ -190,14 +191,13 @@ impl<'a> Sorter<'a> {
         }
     }
 
-    /// A folder with files of the user is no checkpoint: a new module there could hide another one.
-    fn is_saved_with_model(&self, Entry { path, kind, .. }: &Entry) -> bool {
+    fn is_saved_with_model(&self, entry @ Entry { path, kind, .. }: &Entry) -> bool {
         let folder = split(path).0;
         kind.content().is_some()
             && is_part_of_checkpoint(path)
             && self.checkpoints.contains(folder_of(path).unwrap_or(folder))
             && reason_of_name(self.scope, folder).is_none()
-            && !self.directory.has_own_files(folder)
+            && matches!(self.directory.here(entry), Here::Nothing | Here::Download)
     }
 
     /// Keeps the groups that would arrive only in part, and the largest ones beyond the budget.

@@ -7,6 +7,7 @@ use futures::future::join_all;
 use serde_bytes::ByteBuf;
 use tokio::time::timeout;
 
+use super::account::Account;
 use super::indexes::account_of;
 use super::wanted::has_results;
 use crate::api::DeliveryState;
@@ -52,15 +53,23 @@ async fn describe(
     if !job.state.is_ended() || job.node.is_none() && job.array.is_none() {
         return None;
     }
-    let missing = account_of(&job.id).and_then(|account| account.line(&job.id));
+    let account = account_of(&job.id).unwrap_or_default();
     match job.details.new_files.as_deref() {
-        Some(DeliveryState::Arrived(_)) if is_brief => return missing,
-        Some(DeliveryState::Arrived(received)) => return Some(received.clone()),
+        Some(DeliveryState::Arrived(_)) if is_brief => return account.line(&job.id),
+        Some(DeliveryState::Arrived(received)) => {
+            let received = Some(received.clone()).filter(|text| !text.is_empty());
+            received.inspect(|text| progress.message(text));
+            return account.kept_line(&job.id);
+        }
         Some(DeliveryState::Failed(why) | DeliveryState::Late(why)) => progress.message(why),
-        // The state of such a job has named its files.
-        None if job.details.infers_results && job.results.is_some() => return None,
-        None if missing.is_some() && (job.details.infers_results || !has_results(&job)) => {
-            return missing;
+        // The state of such a job has named its lost files.
+        None if job.details.infers_results && job.results.is_some() => {
+            return account.kept_line(&job.id);
+        }
+        None if account != Account::default()
+            && (job.details.infers_results || !has_results(&job)) =>
+        {
+            return account.line(&job.id);
         }
         _ => {}
     }

@@ -211,7 +211,8 @@ async fn deliver(
     }
     let summary =
         download.summary(&received).map(|it| format!("{it} in {}", results.root.display()));
-    let lines: Vec<String> = summary.into_iter().chain(received.warnings(&job.id)).collect();
+    let lines: Vec<String> =
+        summary.into_iter().chain(download.stored_notes(&received, &job.id)).collect();
     Ok(End::Arrived(lines.join("; "), received.is_all))
 }
 
@@ -222,12 +223,18 @@ async fn new_files(
     home: &Client,
     notice: &mut Notice<'_>,
 ) -> Result<End, Failure> {
+    if let Some(why) = &job.files_removed {
+        return Ok(End::Gone(format!("the new files were not downloaded: {why}")));
+    }
     if home.is_any_node_away(job).await {
         return Err(Code::NoResults.error("its new files wait on a node that is off").into());
     }
     match Box::pin(download.finish(job, None, home, notice)).await {
         Ok(received) => {
-            let lines = download.summary(&received).into_iter().chain(received.warnings(&job.id));
+            let lines = download
+                .summary(&received)
+                .into_iter()
+                .chain(download.stored_notes(&received, &job.id));
             Ok(End::Arrived(lines.collect::<Vec<_>>().join("; "), true))
         }
         Err(error) if error.error.is(Code::NoFiles) => Ok(End::Gone(error.error.message)),

@@ -18,6 +18,7 @@ use crate::api::{CommandLine, JobView};
 use crate::cli::{cancel, repeat};
 use crate::client::elements::{self, Elements, Group};
 use crate::client::failure::Diagnosis;
+use crate::results::indexes::account_of;
 
 /// The rows of one page of the table of elements.
 const ELEMENTS_MAX: usize = 20;
@@ -61,13 +62,16 @@ async fn command(
     worker.ask(|client| async move { Ok(Json(client.find(&job).await?.1.command_line)) }).await
 }
 
-/// What the page says about a failure.
+/// What the page says about the end of a job.
 #[derive(Default, Serialize)]
 struct Findings {
     /// The last error line, with the element or node that has printed it.
     error: Option<String>,
     /// What the user can do on the machine on which this server runs.
     hint: Option<String>,
+    /// The files of the job that are not on that machine.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    missing: Option<String>,
 }
 
 async fn diagnosis(
@@ -75,10 +79,11 @@ async fn diagnosis(
     Path(job): Path<String>,
 ) -> Result<Json<Findings>, Refusal> {
     let diagnose = move |client| async move {
+        let missing = account_of(&job).and_then(|account| account.line(&job));
         let Some((job, diagnosis)) = Diagnosis::look_up(&job, &client).await else {
-            return Ok(Json(Findings::default()));
+            return Ok(Json(Findings { missing, ..Findings::default() }));
         };
-        Ok(Json(Findings { error: diagnosis.error_line(&job), hint: diagnosis.hint }))
+        Ok(Json(Findings { error: diagnosis.error_line(&job), hint: diagnosis.hint, missing }))
     };
     worker.ask(diagnose).await
 }

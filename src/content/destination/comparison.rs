@@ -42,10 +42,17 @@ impl Destination {
             let is_blocked = parent.is_err_and(|error| error.kind() != ErrorKind::NotFound);
             let kept = this.left_on_node.get(path.as_slice());
             let goes_on = kept.is_none_or(|reason| reason.is_some_and(Reason::goes_to_next_job));
-            if content_of(kind).is_none() || is_blocked || !goes_on || this.holds(entry) {
+            let is_yours = kept == Some(&Some(Reason::Yours));
+            if content_of(kind).is_none()
+                || is_blocked
+                || !goes_on && !is_yours
+                || this.holds(entry)
+            {
                 continue;
             }
-            if kept.is_some() && !matches!(this.here(path), Here::Nothing | Here::Download) {
+            if is_yours
+                || kept.is_some() && !matches!(this.here(path), Here::Nothing | Here::Download)
+            {
                 difference.unpulled.get_or_insert_with(|| path.to_vec());
                 continue;
             }

@@ -20,7 +20,7 @@ use crate::fs::stamp::{FileTime, Stamp};
 use crate::model::files::{Entry, FileHash, Kind, Manifest, join, portable_link, split};
 use crate::results::index::{Common, IndexedJob, ResultIndex};
 use crate::results::rule::{self, Arrived, Conflict, Facts, Local, Verdict, Writer};
-use crate::results::scope::Scope;
+use crate::results::scope::{Budget, Scope};
 use crate::runtime::NO_FILE;
 
 /// The job from which files come. With a guard, the rule decides what they replace.
@@ -32,6 +32,8 @@ pub(crate) struct Guard {
     pub(crate) job: Arc<IndexedJob>,
     pub(crate) index: Option<ResultIndex>,
     pub(crate) scope: Scope,
+    /// What other folders of the job have used of its budget.
+    pub(crate) spent: Budget,
     /// What is added to the name of a result if that name is taken.
     pub(crate) suffix: String,
     pub(crate) attempt: u64,
@@ -108,7 +110,7 @@ impl Destination {
         })
     }
 
-    fn given(&self, here: &[u8]) -> Vec<FileHash> {
+    pub(super) fn given(&self, here: &[u8]) -> Vec<FileHash> {
         let path = Bytes::new(here);
         let of_node = self.state.lock().appendix.replaced.get(path).copied();
         let of_submission =
@@ -167,7 +169,9 @@ impl Destination {
         let is_stale = self.verdict(here, Some(&found), entry) == Verdict::SetAside;
         let Some((common, _)) = self.indexed(here).filter(|_| is_stale) else { return Ok(()) };
 
-        let mut names = numbered(name, format!("job-{}", common.job));
+        // The id may have come from another node.
+        let job = common.job.replace(|sign: char| !sign.is_ascii_alphanumeric() && sign != '.', "");
+        let mut names = numbered(name, format!("job-{job}"));
         let aside = names.find(|aside| !exists(folder, aside)).unwrap_or_default();
         // With a second link, the name has a whole file at every moment.
         linkat(folder, name, folder, aside.as_slice(), AtFlags::empty())
@@ -298,7 +302,7 @@ impl Destination {
 
             tracing::debug!(path = ?String::from_utf8_lossy(path), ?conflict, "kept the local file");
             if free == name {
-                self.state.lock().kept.insert(path.to_vec(), conflict);
+                self.state.lock().conflicts.insert(path.to_vec(), conflict);
             }
         }
         None

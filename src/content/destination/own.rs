@@ -103,11 +103,13 @@ impl Destination {
                 return self.note(folder, name, path, &entry.kind);
             }
         }
-        if !is_own {
+        // A file of the user that the job has only written again stays the user's.
+        let was_given = content_of(&entry.kind).is_some_and(|it| self.given(&here).contains(&it.0));
+        if !is_own && (!was_given || self.indexed(&here).is_some()) {
             // This sets only the time of the last change. So another job that has brought the file
             // does not remove it.
             let _ = chownat(folder, split(&here).1, None, None, AtFlags::SYMLINK_NOFOLLOW);
-            if name.is_some() || !self.state.lock().kept.contains_key(path) {
+            if name.is_some() || !self.state.lock().conflicts.contains_key(path) {
                 let stamp = self.look(&here).map(|found| Stamp::from(&found).version());
                 self.set_common(&here, content_of(&entry.kind), stamp);
             }

@@ -1,22 +1,23 @@
 //! Tells the scope of a download (`results/scope.rs`) what the user's directory has.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use rustix::fs::{Dir, FileType};
+use rustix::fs::FileType;
 
 use super::Destination;
 use crate::content::checkpoint::{is_state, letters};
-use crate::fs::stamp::{UNFINISHED, is_folder};
-use crate::model::files::{Entry, Kind, Manifest, ancestors, join, split};
+use crate::fs::stamp::is_folder;
+use crate::model::files::{Entry, Kind, Manifest, ancestors, split};
 use crate::model::results::{NEW_BYTES_MAX, NEW_FILES_MAX};
 use crate::results::limits;
 use crate::results::scope::{Budget, Directory, Here, Scope};
 
 struct Survey<'a> {
     destination: &'a Destination,
-    results: &'a Manifest,
+    /// The paths that the job has deleted.
+    removed: BTreeSet<&'a [u8]>,
     /// The size of the largest model in each series, such as `step-1/model` and `step-2/model`.
     largest: BTreeMap<Vec<u8>, u64>,
 }
@@ -36,10 +37,14 @@ impl Destination {
                 *size = kind.content().map_or(0, |(_, size)| size).max(*size);
             }
         }
-        let budget =
-            Budget { bytes: limits::bytes(NEW_BYTES_MAX), files: limits::files(NEW_FILES_MAX) };
+        let spent = self.guard.as_ref().map(|guard| guard.spent).unwrap_or_default();
+        let budget = Budget {
+            bytes: limits::bytes(NEW_BYTES_MAX).saturating_sub(spent.bytes),
+            files: limits::files(NEW_FILES_MAX).saturating_sub(spent.files),
+        };
+        let removed = results.removed.iter().map(|path| path.as_slice()).collect();
         let left =
-            self.scope().sort(results, &Survey { destination: &self, results, largest }, budget);
+            self.scope().sort(results, &Survey { destination: &self, removed, largest }, budget);
 
         for (path, reason) in &left {
             tracing::debug!(path = ?String::from_utf8_lossy(path), ?reason, "left on its node");
@@ -74,10 +79,9 @@ impl Destination {
 impl Survey<'_> {
     /// Whether what is in the way of a path goes first, because the job has deleted it.
     fn makes_way(&self, path: &[u8]) -> bool {
-        let removed = || self.results.removed.iter().map(|removed| removed.as_slice());
         self.destination.scope() == Scope::Agreed
             && ancestors(path).any(|above| {
-                self.destination.admits_deletion(above) && removed().any(|path| path == above)
+                self.removed.contains(above) && self.destination.admits_deletion(above)
             })
     }
 }
@@ -96,15 +100,6 @@ impl Directory for Survey<'_> {
 
     fn has_same(&self, entry: &Entry) -> bool {
         self.destination.holds(entry)
-    }
-
-    fn has_own_files(&self, folder: &[u8]) -> bool {
-        let Ok(open) = self.destination.folder(folder, false) else { return false };
-        Dir::read_from(open).into_iter().flatten().flatten().any(|entry| {
-            let name = entry.file_name().to_bytes();
-            let here = || self.destination.here(&join(folder, name));
-            !name.starts_with(UNFINISHED) && matches!(here(), Here::OwnFile | Here::OwnProgram)
-        })
     }
 
     fn is_cut(&self, entry: &Entry) -> bool {

@@ -7,6 +7,7 @@ use std::io::{BufReader, Write as _};
 
 use serde::{Deserialize, Serialize};
 
+use super::report::shorten;
 use super::{Download, Origin, Received, confirm};
 use crate::api::client::{Client, RESTARTS_WITHIN};
 use crate::api::disk::{Delivered, DiskQuery, DiskTask};
@@ -19,9 +20,6 @@ use crate::content::Receipt;
 use crate::model::array::{Array, PLACES_MAX};
 use crate::model::order::Order as _;
 use crate::results::account::Account;
-
-/// Most notes about single files and elements.
-const NOTES_MAX: usize = 3;
 
 /// What has arrived. The journal keeps this for the next try.
 #[derive(Default, Serialize, Deserialize)]
@@ -115,9 +113,7 @@ impl Download {
             }
             *is_here = was_here;
             progress.done.extend([id].into_iter().chain(element.batch));
-            if progress.notes.len() > NOTES_MAX {
-                progress.notes.splice(NOTES_MAX.., ["and more".to_owned()]);
-            }
+            shorten(&mut progress.notes);
         }
         if progress.has_forgotten && job.state.is_ended() && failure.is_none() {
             failure = Box::pin(progress.add_forgotten(job, self, home)).await.err();

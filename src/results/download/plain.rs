@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::report::shorten;
 use super::{Download, Origin, Received};
 use crate::api::client::Client;
 use crate::api::disk::DiskKind;
@@ -13,11 +14,8 @@ use crate::client::task_files::TaskFiles;
 use crate::model::array::Array;
 use crate::model::compat::sentences::Sentence;
 use crate::results::account::Account;
-use crate::results::scope::Reason;
+use crate::results::scope::{Budget, Reason};
 use crate::results::wanted::ELEMENTS_MAX;
-
-/// Most notes about single files.
-const NOTES_MAX: usize = 5;
 
 impl Download {
     pub(super) async fn plain(
@@ -27,21 +25,20 @@ impl Download {
         notice: &mut Notice<'_>,
     ) -> Result<Received, Error> {
         let mut all = Received::nothing();
-        for (files, origin) in folders_of(job, home).await {
+        for (files, mut origin) in folders_of(job, home).await {
+            origin.spent = Budget { bytes: all.receipt.bytes, files: all.receipt.files };
             let download = self.another()?;
             match download.fetch_telling(&files, &origin, "getting the new files", notice).await {
                 Ok(fetched) => all.add(download.report(fetched, &origin, job.gang.is_some())),
                 Err(error) if is_too_much(&error) => {
-                    if let Some(index) = &self.index {
-                        index.add_if_new(&download.entry(&origin));
-                    }
+                    self.postpone(job);
                     all.account.add(Account::of_all(Reason::TooMuch));
                 }
                 Err(error) => return Err(not_downloaded(&error)),
             }
         }
-        if all.notes.len() > NOTES_MAX {
-            all.notes.splice(NOTES_MAX.., ["and more".to_owned()]);
+        if job.array.is_some() {
+            shorten(&mut all.notes);
         }
         Ok(all)
     }

@@ -20,6 +20,9 @@ use crate::results::rule::Conflict;
 use crate::results::scope::{Scope, is_by_product};
 use crate::runtime::GIT;
 
+/// Most notes about single files and elements of an array.
+const NOTES_MAX: usize = 3;
+
 /// What has come from one folder or from several.
 #[derive(Clone, Debug)]
 pub(crate) struct Received {
@@ -93,6 +96,15 @@ impl Download {
         })
     }
 
+    /// The notes for the daemon to store. Views add the account, which changes with `gpuvine pull`.
+    pub(crate) fn stored_notes(&self, received: &Received, job: &str) -> Vec<String> {
+        let indexed = self.index.as_ref().and_then(|index| index.job(job));
+        match indexed.is_some_and(|indexed| indexed.account == received.account) {
+            true => received.notes.clone(),
+            false => received.warnings(job).collect(),
+        }
+    }
+
     /// Sums up what has arrived from a folder since the last call.
     pub(crate) fn report(
         &self,
@@ -118,9 +130,22 @@ impl Download {
         notes.extend(differing_ranks(&latest).filter(|_| has_ranks));
 
         let mut account = Account::of(&latest, &left);
-        account.add(Account { lost, ..Account::default() });
+        let undeleted = self.undeleted(&latest, origin);
+        account.add(Account { lost, undeleted, ..Account::default() });
         let places = places_of(&latest, &left);
         Received { receipt, account, notes, places, has_some, is_all, lacks_part }
+    }
+
+    /// Names the files that a successful job has deleted, and that its scope has left here.
+    fn undeleted(&self, results: &Manifest, origin: &Origin) -> String {
+        if self.scope() == Scope::Named || origin.is_pulled || !origin.has_succeeded {
+            return String::new();
+        }
+        let here = results.removed.iter().filter(|path| {
+            let found = self.results.root.join(OsStr::from_bytes(path)).symlink_metadata();
+            found.is_ok_and(|found| !found.is_dir()) && !ancestors(path).any(is_by_product)
+        });
+        messages::list(here.map(|path| printable_bytes(path)))
     }
 
     /// Whether the user would miss a file that its node cannot send.
@@ -162,6 +187,13 @@ impl Download {
             "{path} is a second copy of a database; jobs work in one if --out-shared names it, and \
              no program here writes to it meanwhile"
         ))
+    }
+}
+
+/// Shortens the notes about the elements of an array.
+pub(super) fn shorten(notes: &mut Vec<String>) {
+    if notes.len() > NOTES_MAX {
+        notes.splice(NOTES_MAX.., ["and more".to_owned()]);
     }
 }
 

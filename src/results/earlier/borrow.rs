@@ -14,6 +14,7 @@ use crate::model::text::printable_bytes;
 use crate::results::index::IndexedJob;
 use crate::results::lending::{Lending, Listed};
 use crate::results::plan::LENT_BYTES_MAX;
+use crate::results::scope::Reason;
 use crate::results::wanted::DATABASES;
 
 impl Search<'_> {
@@ -135,6 +136,7 @@ impl Lender {
                 job: self.id,
                 phase: self.job.state.phase(),
                 results: Arc::clone(&self.listing.manifest),
+                is_optional: self.is_excerpt && kept.clone().all(|it| it.reason != Reason::TooMuch),
                 only: kept.map(|kept| kept.path.to_vec()).collect(),
             });
         }

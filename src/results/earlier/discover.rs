@@ -10,7 +10,7 @@ use futures::future::join_all;
 use serde_bytes::ByteBuf;
 
 use super::Search;
-use super::observe::JOBS_MAX;
+use super::observe::{JOBS_MAX, out_paths};
 use crate::api::disk::DiskKind;
 use crate::api::{JobView, Results};
 use crate::client::project::Tracked;
@@ -103,12 +103,10 @@ impl Search<'_> {
     /// job's results had arrived. The sign is an earlier version of one of those results.
     async fn entry_of_original(&self, job: &JobView) -> Option<IndexedJob> {
         let directory = Path::new(job.command_line.as_ref()?.directory.as_ref()?);
-        let (original, indexed) = directory.ancestors().map(index_of).find_map(|index| {
-            let indexed = index.job(&job.id)?;
-            Some((index, indexed))
-        })?;
-        let own = &self.start.results()?.wanted.patterns;
-        let is_alike = indexed.scope() != Scope::Plain && indexed.results.wanted.patterns == *own;
+        let (root, indexed) =
+            directory.ancestors().find_map(|root| Some((root, index_of(root).job(&job.id)?)))?;
+        let is_alike = out_paths(&indexed).any(|path| self.selection.reaches(path))
+            && self.has_entries_of(root);
         let was_on_way = |copied: WallTime| {
             indexed.submitted <= copied && (!indexed.has_arrived || copied <= indexed.arrived)
         };
@@ -117,7 +115,7 @@ impl Search<'_> {
             return None;
         }
 
-        let mut files: Vec<(ByteBuf, Common)> = original.files_in(b"");
+        let mut files: Vec<(ByteBuf, Common)> = index_of(root).files_in(b"");
         files.retain(|(_, common)| common.job == job.id);
         for (path, common) in files {
             self.index.set_common(&path, Common { stamp: None, ..common });
@@ -143,6 +141,14 @@ impl Search<'_> {
             return None;
         }
         Some(indexed)
+    }
+
+    /// Whether another directory has most of the entries at the top of this project.
+    fn has_entries_of(&self, other: &Path) -> bool {
+        let entries = self.root.read_dir().into_iter().flatten().flatten();
+        let names = entries.map(|entry| entry.file_name()).filter(|name| name != ".git");
+        let (same, own): (Vec<_>, Vec<_>) = names.partition(|name| other.join(name).exists());
+        same.len() > own.len()
     }
 
     fn time_of_birth(&self) -> Option<WallTime> {

@@ -32,9 +32,9 @@ use crate::{clock, spawn};
 /// So many of the latest ended jobs are looked at.
 pub(super) const JOBS_MAX: usize = 16;
 
-/// The same for the jobs that have kept only code and hidden files. Each makes the new job depend
-/// on a further node.
-const KEEPING_CODE_MAX: usize = 4;
+/// The same for the jobs whose kept files are not kept for their size. Each makes the new job
+/// depend on a further node.
+pub(super) const KEEPING_CODE_MAX: usize = 4;
 
 /// How long a daemon takes after a reboot to learn the end of an attached job from its node.
 const END_LEARNED_WITHIN: Duration = Duration::from_secs(2);
@@ -85,7 +85,7 @@ impl Watched {
     }
 
     pub(super) fn is_settled(&self) -> bool {
-        self.facts.place == Place::Here
+        self.facts.place == Place::Here && (!self.indexed.has_kept() || self.lender.is_some())
     }
 }
 
@@ -102,7 +102,9 @@ impl Search<'_> {
 
     /// The kept files of a job that the new job would find locally.
     fn kept_of<'a>(&self, job: &'a IndexedJob) -> Vec<&'a Kept> {
-        let kept = job.account.kept.iter().filter(|kept| kept.reason.goes_to_next_job());
+        let kept = job.account.kept.iter();
+        let kept =
+            kept.filter(|kept| kept.reason.goes_to_next_job() || kept.reason == Reason::Yours);
         kept.filter(|kept| self.selection.reaches(&kept.path)).collect()
     }
 
@@ -111,7 +113,7 @@ impl Search<'_> {
     }
 
     fn has_only_kept_code(&self, job: &IndexedJob) -> bool {
-        job.has_arrived && self.kept_of(job).iter().all(|kept| kept.reason == Reason::Code)
+        job.has_arrived && self.kept_of(job).iter().all(|kept| kept.reason != Reason::TooMuch)
     }
 
     /// The jobs whose results may be only on their nodes, the latest first.
@@ -146,6 +148,12 @@ impl Search<'_> {
                 kept_later.extend(kept.iter().map(|kept| &kept.path));
                 keeping_code += 1;
                 if keeping_code > KEEPING_CODE_MAX {
+                    self.progress.message(&format!(
+                        "the job starts without the files that job {0} has left on its node; to \
+                         get them: gpuvine pull {0}",
+                        job.id
+                    ));
+                    self.index.give_up(&job.id);
                     continue;
                 }
             } else if open.len() >= JOBS_MAX + keeping_code.min(KEEPING_CODE_MAX) {
@@ -185,6 +193,7 @@ impl Search<'_> {
                 watched.facts.arrival = Arrival::of(&job, Some(&watched.indexed));
                 self.place_of(&job, watched).await?
             }
+            None if watched.indexed.has_arrived => Place::Gone("no node knows that job".into()),
             None => Place::Unended,
         };
 
@@ -261,7 +270,7 @@ impl Search<'_> {
         if missing.is_empty()
             && unpulled.is_none()
             && lender.is_excerpt
-            && self.selection.has(b"any-file")
+            && self.selection.is_everything()
         {
             return Ok(Place::Here);
         }
@@ -407,7 +416,7 @@ fn refused(why: &str) -> Place {
 }
 
 /// The `--out` paths of a job, each up to its first wildcard. Without `--out`, the whole project.
-fn out_paths(job: &IndexedJob) -> impl Iterator<Item = &[u8]> {
+pub(super) fn out_paths(job: &IndexedJob) -> impl Iterator<Item = &[u8]> {
     let named = job.results.wanted.patterns.iter().take(job.results.named.len().max(1));
     named.map(|pattern| literal(pattern).as_bytes())
 }

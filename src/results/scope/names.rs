@@ -1,6 +1,7 @@
 //! Tells from its name whether a file could run by itself on the user's machine.
 
 use super::{Reason, Scope};
+use crate::content::checkpoint::is_step;
 use crate::fs::kinds::{extension, is_among, is_code, is_hidden, is_tool_cache, words};
 use crate::model::files::{ancestors, split};
 use crate::model::outside::below_outside;
@@ -13,8 +14,13 @@ const INSTALLED: &str = "__pypackages__ node_modules site-packages";
 const RUN_UNASKED: &str = "conftest init main setup sitecustomize test usercustomize";
 
 /// How the names of hidden files end that shells, editors and other tools obey.
-const OBEYED: [&str; 9] =
-    ["attributes", "config", "env", "init", "modules", "profile", "rc", "rules", "version"];
+const OBEYED: &str = "attributes config env ignore init modules profile rc rules version versions";
+
+/// Words in the names of folders with one checkpoint.
+const OF_CHECKPOINTS: &str = "best checkpoint ckpt final last latest";
+
+/// Words in the names of the modules that Transformers saves with a model.
+const OF_SAVED_MODULES: &str = "configuration modeling tokenization";
 
 /// Folders in which trackers note the packages of each run. No installer looks there.
 const OF_TRACKERS: &str = "mlartifacts mlruns wandb";
@@ -40,17 +46,26 @@ pub(super) fn reason_of_name(scope: Scope, path: &[u8]) -> Option<Reason> {
 }
 
 /// Whether a hidden file or a source file is one that trainers save with their models, such as
-/// `.complete` or `modeling_llama.py`.
+/// `modeling_llama.py`. No project imports modules from a folder with the name of a checkpoint.
 pub(super) fn is_part_of_checkpoint(path: &[u8]) -> bool {
     let (folder, name) = split(path);
-    let is_harmless = match name.strip_prefix(b".") {
+    let is_in_checkpoint = is_step(folder) || has_word(split(folder).1, OF_CHECKPOINTS);
+    match name.strip_prefix(b".").map(<[u8]>::to_ascii_lowercase) {
         Some(rest) => {
-            let rest = rest.to_ascii_lowercase();
-            !rest.contains(&b'.') && !OBEYED.iter().any(|end| rest.ends_with(end.as_bytes()))
+            let is_obeyed = OBEYED.split(' ').any(|end| rest.ends_with(end.as_bytes()));
+            is_in_checkpoint && !rest.contains(&b'.') && !is_obeyed
         }
-        None => extension(name) == b"py" && !words(name).any(|word| is_among(word, RUN_UNASKED)),
-    };
-    is_harmless && !folder.is_empty()
+        None => {
+            let is_of_model = !folder.is_empty() && has_word(name, OF_SAVED_MODULES);
+            extension(name) == b"py"
+                && !has_word(name, RUN_UNASKED)
+                && (is_in_checkpoint || is_of_model)
+        }
+    }
+}
+
+fn has_word(name: &[u8], list: &str) -> bool {
+    words(name).any(|word| is_among(word, list))
 }
 
 fn is_note_of_run(path: &[u8]) -> bool {

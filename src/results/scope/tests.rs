@@ -3,20 +3,19 @@
 use super::*;
 use crate::model::files::FileHash;
 
-/// A directory with the file `src/train.py` and an own `mine/model.pt`.
+/// A directory with the user's own `mine/model.pt` and `src/modeling.py`.
 struct Project;
 
 impl Directory for Project {
     fn here(&self, entry: &Entry) -> Here {
-        if entry.path == b"mine/model.pt" { Here::OwnFile } else { Here::Nothing }
+        match entry.path.as_slice() {
+            b"mine/model.pt" | b"src/modeling.py" => Here::OwnFile,
+            _ => Here::Nothing,
+        }
     }
 
     fn has_same(&self, _: &Entry) -> bool {
         false
-    }
-
-    fn has_own_files(&self, folder: &[u8]) -> bool {
-        folder == b"src"
     }
 
     fn is_cut(&self, _: &Entry) -> bool {
@@ -40,7 +39,8 @@ fn nothing_that_could_run_arrives_unasked_and_only_caches_go_unnamed() {
     let arriving = "dist/model.bin build/table.csv runs/.complete last/model.pt last/.ok \
         last/modeling.py src/weights.pt wandb/run-1/files/requirements.txt";
     let code = ".done .vscode/tasks.json tests/Conftest.PY Makefile CMakeLists.txt kernel.cxx \
-        requirements-dev.txt runs/tool last/conftest.py last/.envrc src/json.py";
+        requirements-dev.txt runs/tool last/conftest.py last/.envrc last/.gitignore src/json.py \
+        src/modeling.py";
     let mut expected: Vec<_> = code.split(' ').map(|path| (path, Some(Reason::Code))).collect();
     expected.extend([
         (".gpuvine_outside/1-x/x/requirements.txt", Some(Reason::Code)),

@@ -9,7 +9,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, FileType, Gid, Uid, chownat, fstat, renameat, unlinkat};
+use rustix::fs::{AtFlags, CWD, FileType, Gid, Uid, chownat, fgetxattr, fstat, renameat, unlinkat};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -19,7 +19,7 @@ use super::task_folders::{SCRATCH, WORK};
 use super::task_state::load_if_there;
 use crate::fs::below::{open_below, open_file_below};
 use crate::fs::walk::Walk;
-use crate::model::files::{FileHash, ancestors, join, split};
+use crate::model::files::{FileHash, ancestors, hash_file, join, split};
 
 /// The extension of the [`KeptLayer`] beside an upper layer.
 const NOTE: &str = "kept";
@@ -38,7 +38,14 @@ pub(crate) struct KeptLayer {
 struct Changes {
     has_files: bool,
     replaced: Replaced,
-    removed: Vec<ByteBuf>,
+    removed: BTreeSet<ByteBuf>,
+}
+
+impl Changes {
+    fn note_removed(&mut self, given: Replaced) {
+        self.removed.extend(given.keys().cloned());
+        self.replaced.extend(given);
+    }
 }
 
 impl KeptLayer {
@@ -91,8 +98,15 @@ fn prune(upper: &Path, lower: Option<&OwnedFd>, at: &[u8]) -> io::Result<Changes
         let path = &visited.path;
         let is_file = match FileType::from_raw_mode(found.st_mode) {
             FileType::Directory => {
-                walk.enter(&visited)?;
+                let folder = walk.enter(&visited)?;
                 folders.push(path.clone());
+                let is_new = lower.is_some_and(|lower| open_below(lower, path).is_err());
+                if is_new || is_opaque(&folder) {
+                    changes.has_files = true;
+                    filled.extend(ancestors(path).map(<[u8]>::to_vec));
+                    // A path that exists again does not count as deleted.
+                    changes.note_removed(given(lower, at, path));
+                }
                 continue;
             }
             // The overlay marks a deletion like this.
@@ -104,9 +118,6 @@ fn prune(upper: &Path, lower: Option<&OwnedFd>, at: &[u8]) -> io::Result<Changes
             _ => true,
         };
 
-        let given = lower.map(|lower| contents(lower, path)).unwrap_or_default();
-        let given = given.into_iter().map(|(path, content)| (join(at, &path).into(), content));
-        let given: Replaced = given.collect();
         if is_file {
             changes.has_files = true;
             // A file that the task has only renamed still belongs to the owner of the data.
@@ -116,11 +127,11 @@ fn prune(upper: &Path, lower: Option<&OwnedFd>, at: &[u8]) -> io::Result<Changes
                 chownat(&*visited.parent, visited.name(), Some(user), Some(group), flags)?;
             }
             filled.extend(ancestors(path).skip(1).map(<[u8]>::to_vec));
+            changes.replaced.extend(given(lower, at, path));
         } else {
             unlinkat(&*visited.parent, visited.name(), AtFlags::empty())?;
-            changes.removed.extend(given.keys().cloned());
+            changes.note_removed(given(lower, at, path));
         }
-        changes.replaced.extend(given);
     }
 
     // A folder comes after what is in it.
@@ -131,14 +142,27 @@ fn prune(upper: &Path, lower: Option<&OwnedFd>, at: &[u8]) -> io::Result<Changes
     Ok(changes)
 }
 
+/// Whether the task has deleted a folder of its data, and has created it again.
+fn is_opaque(folder: &OwnedFd) -> bool {
+    let mut value = [0];
+    ["trusted.overlay.opaque", "user.overlay.opaque"]
+        .iter()
+        .any(|name| fgetxattr(folder, *name, &mut value).is_ok() && value == *b"y")
+}
+
+/// What the data with the place `at` has at one of its paths, by the paths in the project.
+fn given(data: Option<&OwnedFd>, at: &[u8], path: &[u8]) -> Replaced {
+    let contents = data.map(|data| contents(data, path)).unwrap_or_default();
+    contents.into_iter().map(|(path, content)| (join(at, &path).into(), content)).collect()
+}
+
 /// The hash of the file of the data at this path, or those of the files in this folder.
 fn contents(data: &OwnedFd, path: &[u8]) -> Vec<(Vec<u8>, FileHash)> {
     let hash = |path: &[u8]| {
-        let mut hasher = blake3::Hasher::new();
-        hasher.update_reader(open_file_below(data, path, None).ok()?.0).ok()?;
-        Some((path.to_vec(), FileHash(hasher.finalize().into())))
+        let (content, _) = hash_file(open_file_below(data, path, None).ok()?.0).ok()?;
+        Some((path.to_vec(), content))
     };
-    let Ok(mut walk) = open_below(data, path).and_then(|folder| Walk::new(&folder, path)) else {
+    let Ok(mut walk) = Walk::new(data, path) else {
         return Vec::from_iter(hash(path));
     };
     let mut contents = Vec::new();

@@ -33,8 +33,11 @@ async fn clean_leaves_the_only_copy_and_each_view_names_it() {
     }
 
     desk.prints("cat notes.txt; gpuvine clean", &["mine", "may be your only copy"]).await;
-    desk.prints("gpuvine pull a; cat notes.py", &["mine"]).await;
-    assert!(!desk.run("gpuvine show a").await.contains("left on"));
+    desk.prints("gpuvine show a", &["deleted only in the job: notes.txt"]).await;
+    desk.prints("gpuvine pull a; cat notes.py; test ! -e notes.txt", &["mine"]).await;
+    assert!(
+        !desk.run("gpuvine pull b; gpuvine show a; gpuvine wait a b").await.contains("left on")
+    );
     desk.mesh.stop().await.unwrap();
 }
 
@@ -57,12 +60,13 @@ async fn build_files_and_lists_of_packages_wait_for_pull() {
 async fn what_a_job_changes_in_inferred_data_comes_back() {
     each_kind(async |mesh| {
         let script = "set -e; echo new > data/new.csv; mv notes.txt data/; rm data/1.png
+            rm -r data/cache; mkdir data/cache; echo new > data/cache/b
             mv data/4.png data/moved.png; echo new > data/next
             mv data/next data/2.png; echo new > $2/clean.csv";
         let root = users_project(mesh, script);
         let outside = crate::files::project(mesh, "datasets", &[("raw.csv", "raw")]);
-        fs::create_dir(root.join("data")).unwrap();
-        for (path, text) in [(".gitignore", "data/"), ("notes.txt", "mine")] {
+        fs::create_dir_all(root.join("data/cache")).unwrap();
+        for (path, text) in [(".gitignore", "data/"), ("notes.txt", "mine"), ("data/cache/a", "")] {
             fs::write(root.join(path), text).unwrap();
         }
         for number in 0..2_001 {
@@ -79,6 +83,10 @@ async fn what_a_job_changes_in_inferred_data_comes_back() {
             let files = ["new.csv", "notes.txt", "2.png", "moved.png"]
                 .map(|it| read(root.join("data").join(it)));
             assert_eq!(files, ["new\n", "mine", "new\n", "old"], "{told}");
+            assert_eq!(
+                crate::files::files_in(&root.join("data/cache")),
+                [root.join("data/cache/b")]
+            );
             assert_eq!(read(outside.join("clean.csv")), "new\n", "{told}");
             assert!(
                 !root.join("data/1.png").exists() && !root.join("notes.txt").exists(),

@@ -133,3 +133,13 @@ async fn a_held_job_follows_the_rerun_of_a_job_that_has_succeeded() {
     assert!(printed.ends_with("new\n"), "{printed}");
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn the_objects_of_a_large_build_do_not_block_the_next_job() {
+    let script =
+        "mkdir build; seq -f build/a-long-name-of-a-source-%g.o 900 | xargs touch build/log";
+    let desk = Desk::new(&[("build.sh", script)]).await;
+    desk.run("gpuvine run --auto sh build.sh; rm -r build").await;
+    desk.prints("gpuvine run --auto sh build.sh", &["they are too many to pass on"]).await;
+    desk.mesh.stop().await.unwrap();
+}

@@ -87,6 +87,9 @@ async fn cp_fills_a_folder_that_only_a_download_has_created() {
     )
     .await;
     assert_eq!(desk.run("cat runs/model; test ! -e runs/runs").await, "b\n");
+
+    let own = "echo mine > runs/model; gpuvine cp a:runs runs 2>&-; cat runs/model runs/runs/model";
+    assert_eq!(desk.run(own).await, "mine\na\n");
     desk.mesh.stop().await.unwrap();
 }
 
@@ -146,5 +149,15 @@ async fn a_download_that_is_killed_at_any_step_leaves_a_whole_checkpoint() {
         }
     }
     assert!(kills >= 10, "{kills}");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_file_that_a_job_has_only_written_again_stays_the_users() {
+    let desk = Desk::new(&[("notes.txt", "mine\n"), ("write.sh", "echo $1 > notes.txt")]).await;
+    desk.run("gpuvine run --auto sh write.sh mine").await;
+    desk.prints("gpuvine run sh write.sh job", &["notes.txt (would replace your files)"]).await;
+    desk.prints("gpuvine run --out notes.txt true", &["starts with your notes.txt, and not"]).await;
+    assert_eq!(desk.run("cat notes.txt").await, "mine\n");
     desk.mesh.stop().await.unwrap();
 }

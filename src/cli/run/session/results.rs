@@ -25,6 +25,11 @@ impl Session<'_> {
         let is_plain = results.own.scope() == Scope::Plain;
         let Some(job) = self.job.take().filter(|job| job.node.is_some()) else { return Ok(exit) };
         if is_plain && (!job.state.is_ended() || job.state == JobStatus::Lost) {
+            results.own.postpone(&job);
+            if job.state == JobStatus::Lost && !self.quiet {
+                let pull = format!("gpuvine pull {}", job.id);
+                self.printer.message(&format!("its node may have files of the job: {pull}"));
+            }
             return Ok(exit);
         }
 

@@ -20,7 +20,7 @@ export function followFindings(signal, latest) {
   const diagnosis = follow(
     signal,
     () => [latest().state, mayHaveFailed()],
-    /** @returns {Promise<{ error?: string | null, hint?: string | null }>} */
+    /** @returns {Promise<{ error?: string | null, hint?: string | null, missing?: string }>} */
     async (_, signal) =>
       mayHaveFailed() ? api(jobPath(latest().id, "diagnosis"), { signal }) : {},
   );
@@ -59,5 +59,7 @@ export function followFindings(signal, latest) {
       )
     );
   };
-  return { failure, links: () => links.value ?? [] };
+  const missing = () =>
+    diagnosis.value?.missing && h("p.notice", { key: "missing" }, diagnosis.value.missing);
+  return { failure, missing, links: () => links.value ?? [] };
 }

@@ -110,6 +110,7 @@ function panels(latest, signal) {
       reason,
       problem(actions.error),
       findings.failure(),
+      findings.missing(),
       curves.draw(),
       elements && elements(job, now),
       h("div.columns", { key: "columns" }, main, side),

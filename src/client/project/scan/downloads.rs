@@ -7,7 +7,6 @@ use std::path::Path;
 use std::rc::Rc;
 
 use super::additions::own_rules_above;
-use super::unasked::is_unedited;
 use super::{Found, Scan, What};
 use crate::client::project::rules::{Decision, OWN, Rules};
 use crate::fs::stamp::Stamp;
@@ -32,9 +31,7 @@ impl Scan {
 
             let at = root.join(relative);
             let Ok(found) = at.symlink_metadata() else { continue };
-            if is_unedited(&at, Stamp::from(&found), &common)
-                && self.may_add(root, &path, &mut rules)
-            {
+            if common.is_at(&at, Stamp::from(&found)) && self.may_add(root, &path, &mut rules) {
                 let what = match at.read_link() {
                     Ok(target) => What::Link(target.as_os_str().as_bytes().to_vec()),
                     Err(_) => Found::new(Vec::new(), &found).what,

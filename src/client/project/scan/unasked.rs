@@ -8,9 +8,7 @@ use std::path::Path;
 
 use super::{Scan, What};
 use crate::client::project::rules::Tracked;
-use crate::content::hash_file;
 use crate::fs::stamp::Stamp;
-use crate::results::index::Common;
 use crate::results::indexes::index_of;
 
 #[derive(Clone, Debug, Default)]
@@ -36,7 +34,7 @@ impl Scan {
                     unasked.folders.insert(folder.to_vec());
                 }
             } else if let Some(stamp) = self.stamp_of(root, &path)
-                && is_unedited(&root.join(OsStr::from_bytes(&path)), stamp, &common)
+                && common.is_at(&root.join(OsStr::from_bytes(&path)), stamp)
                 && !is_wanted(&path)
                 && !tracked.has(&root.join(OsStr::from_bytes(&path)))
             {
@@ -84,13 +82,4 @@ impl Scan {
             }
         }
     }
-}
-
-/// Whether a file with this stamp is as a download has left it. Blocks.
-pub(super) fn is_unedited(path: &Path, stamp: Stamp, common: &Common) -> bool {
-    let has_content = || std::fs::File::open(path).and_then(hash_file).ok() == common.content;
-    let has_size = common.content.is_some_and(|(_, size)| size == stamp.size);
-    // Without a stamp, the download is giving the file its name. A hard link changes the stamp.
-    let may_be_same = has_size && common.stamp.is_none_or(|(inode, _)| inode == stamp.version().0);
-    common.stamp == Some(stamp.version()) || may_be_same && (path.is_symlink() || has_content())
 }

@@ -14,6 +14,7 @@ use crate::client::project::outside;
 use crate::client::project::packs::{PackedData, needs_packs};
 use crate::client::project::{LeftOut, Role, Scan, only_file, scan_data};
 use crate::content::PrivateFolders;
+use crate::model::compat::features::Release;
 use crate::model::compat::task::TaskOptions;
 use crate::model::data::{HUB, name_at, without_keys};
 use crate::model::files::{FileHash, Manifest};
@@ -45,6 +46,14 @@ impl Upload<'_> {
         let data_paths = data.iter().filter(|it| !is_file(it)).filter_map(path_outside).collect();
         let file_paths = data.iter().filter(is_file).filter_map(path_outside).collect();
         let kept_data = self.kept_data();
+        if !kept_data.is_empty()
+            && let Some(node) = self.client.older_than(Release::V0_5).await?
+        {
+            self.progress.news(&format!(
+                "on {}, which has an earlier version, what the job writes into its data is discarded",
+                printable(&node.name)
+            ));
+        }
         submit.add_options(&TaskOptions {
             data_paths,
             file_paths,

@@ -40,9 +40,10 @@ pub(super) fn mount_writable(
     }
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     let overlay = |options: &str| mount(Some("data"), place, Some("overlay"), flags, Some(options));
-    // Without `volatile` (Linux 5.10), the end of an overlay flushes the whole file system. With
-    // `metacopy`, a renamed file would have no content in the upper layer.
-    Ok(overlay(&format!("{options},volatile,metacopy=off")).or_else(|_| overlay(&options))?)
+    // With these two features, a renamed file or folder would have no content in the upper layer.
+    options.push_str(",metacopy=off,redirect_dir=nofollow");
+    // Without `volatile` (Linux 5.10), the end of an overlay flushes the whole file system.
+    Ok(overlay(&format!("{options},volatile")).or_else(|_| overlay(&options))?)
 }
 
 /// Creates the folders and the empty lock files of the data in the upper layer. An overlay takes

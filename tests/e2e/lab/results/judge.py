@@ -21,7 +21,7 @@ START_BYTES_MAX, START_FILES_MAX = 500_000, 500
 DATA_BYTES_MIN, DATA_FILES_MIN = 100_000, 20
 BUILD_FOLDERS = ("dist", "build")
 # How gpuvine calls the folders above the outside paths. `ada` is the home folder.
-OUTSIDE_PLACE = r"/(tmp|job-tmp|beside-project-[^/]*(/ada)?|\.gpuvine_outside(/[^/]*)?)$"
+OUTSIDE_PLACE = r"/(tmp|job-tmp(-\d+)?|beside-project-[^/]*(/ada)?|\.gpuvine_outside(/[^/]*)?)$"
 
 Faults = Iterator[tuple[str, str]]
 
