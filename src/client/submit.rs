@@ -319,8 +319,7 @@ impl Sender<'_> {
             add_results(&mut submit, results);
         }
         let results = results.or(new_files).filter(|_| !submit.detached);
-        let repository =
-            project.map(|it| it.root.clone()).filter(|root| root.join(".git").exists());
+        let repository = project.and_then(repository_of);
         if submit.files.is_none() {
             // Without a daemon, the submission would say that it waits for the nodes.
             self.client.connect().await?;
@@ -388,6 +387,11 @@ impl Sender<'_> {
         }
         Ok(job)
     }
+}
+
+/// The top of a project that is a git repository.
+fn repository_of(project: &Project) -> Option<PathBuf> {
+    project.root.join(".git").exists().then(|| project.root.clone())
 }
 
 /// Whether a job may start at once, and only once on one node.

@@ -178,7 +178,8 @@ impl<'a> Sorter<'a> {
                 .is_none_or(|target| reason_of_name(self.scope, &target).is_some()),
             Kind::Folder => false,
         };
-        let by_name = reason_of_name(self.scope, path).or(is_program.then_some(Reason::Code));
+        let by_name =
+            reason_of_name(self.scope, path).or_else(|| is_program.then_some(Reason::Code));
         if by_name.is_some() && !self.is_saved_with_model(entry) {
             return by_name;
         }
@@ -214,8 +215,9 @@ impl<'a> Sorter<'a> {
                 Some(Some(Reason::Yours)) if is_state(path) => group.reason = Some(Reason::Yours),
                 Some(_) => {}
                 None => {
-                    group.reason =
-                        group.reason.or(self.directory.is_cut(entry).then_some(Reason::Cut));
+                    group.reason = group
+                        .reason
+                        .or_else(|| self.directory.is_cut(entry).then_some(Reason::Cut));
                     group.bytes = group.bytes.saturating_add(kind.content().map_or(0, |it| it.1));
                     group.paths.push(path);
                 }

@@ -63,7 +63,7 @@ impl Destination {
                 Verdict::Write | Verdict::SetAside => difference.missing.push(entry.clone()),
                 Verdict::Skip | Verdict::KeepBoth(Conflict::Cut | Conflict::Deleted) => {}
                 Verdict::KeepBoth(_) => {
-                    _ = difference.conflict.get_or_insert_with(|| path.to_vec())
+                    difference.conflict.get_or_insert_with(|| path.to_vec());
                 }
             }
         }

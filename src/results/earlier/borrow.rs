@@ -31,7 +31,7 @@ impl Search<'_> {
         if conflict.is_none() {
             continues.insert(lender.job.id.clone());
         }
-        if let Some(path) = conflict.or(unpulled.filter(|path| self.selection.has(path))) {
+        if let Some(path) = conflict.or_else(|| unpulled.filter(|path| self.selection.has(path))) {
             self.progress.message(&format!(
                 "the job starts with your {}, and not with the version of job {}",
                 printable_bytes(&path),

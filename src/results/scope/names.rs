@@ -42,7 +42,7 @@ pub(super) fn reason_of_name(scope: Scope, path: &[u8]) -> Option<Reason> {
         _ if is_among(split(above).1, INSTALLED) => Some(Reason::Installed),
         _ => is_hidden(above).then_some(Reason::Code),
     });
-    of_place.last().or((is_code(path) && !is_note_of_run(path)).then_some(Reason::Code))
+    of_place.last().or_else(|| (is_code(path) && !is_note_of_run(path)).then_some(Reason::Code))
 }
 
 /// Whether a hidden file or a source file is one that trainers save with their models, such as
