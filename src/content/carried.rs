@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use serde_bytes::ByteBuf;
 
-use super::checkpoint::{folder_of, is_state};
+use super::checkpoint::{Overwritten, folder_of, is_state, is_torn};
 use super::collect::may_be_needed;
 use super::store::Store;
 use super::whole::Interrupted;
@@ -38,7 +38,8 @@ impl Latest<'_> {
         // Beside a cut model or shard, the other files would be those of another step.
         let worse =
             self.manifest.entries.iter().filter(|entry| is_state(&entry.path) && is_worse(entry));
-        let cut: BTreeSet<_> = worse.filter_map(|entry| folder_of(&entry.path)).collect();
+        let mut cut: BTreeSet<_> = worse.filter_map(|entry| folder_of(&entry.path)).collect();
+        cut.extend(self.torn_folders(before, given));
         let (worse, new): (Vec<&Entry>, Vec<&Entry>) =
             self.manifest.entries.iter().partition(|entry| {
                 let is_old = before.find(&entry.path).or_else(|| given.find(&entry.path)).is_some();
@@ -54,6 +55,22 @@ impl Latest<'_> {
         let mut removed = self.manifest.removed.clone();
         removed.retain(|path| !may_be_needed(path, self.left_out));
         Manifest { entries, removed, growing: Vec::new() }
+    }
+
+    /// The checkpoints of which the task has overwritten only a part so far.
+    fn torn_folders<'a>(&self, before: &'a Manifest, given: &'a Manifest) -> Vec<&'a [u8]> {
+        let not_replaced = given.entries.iter().filter(|entry| before.find(&entry.path).is_none());
+        let removed: BTreeSet<_> = self.manifest.removed.iter().collect();
+        let mut folders = BTreeMap::<_, Vec<_>>::new();
+        for Entry { path, modified, .. } in before.entries.iter().chain(not_replaced) {
+            if let Some((folder, before)) = folder_of(path).zip(*modified)
+                && !removed.contains(path)
+            {
+                let now = self.manifest.find(path).and_then(|it| it.modified).unwrap_or(before);
+                folders.entry(folder).or_default().push(Overwritten { path, before, now });
+            }
+        }
+        folders.into_iter().filter(|(_, files)| is_torn(files)).map(|(folder, _)| folder).collect()
     }
 }
 
@@ -110,5 +127,19 @@ mod tests {
         let merged = Latest { manifest: &now, left_out: &left_out }.merge(&before, &given);
         let whole = [("cut", 9_000), ("m.csv", 9), ("new", 1), ("open", 5), ("step-9", 1)];
         assert_eq!(merged, manifest(&whole));
+    }
+
+    #[test]
+    fn a_new_model_waits_for_its_optimizer() {
+        let saved_at = |times: [i64; 2]| {
+            let mut files = manifest(&[("model.pt", 9), ("optimizer.pt", 9)]);
+            files.entries.iter_mut().zip(times).for_each(|(file, at)| file.modified = Some(at));
+            files
+        };
+        let before = saved_at([1, 2]);
+        for (now, expected) in [([8, 2], [1, 2]), ([8, 9], [8, 9])] {
+            let latest = Latest { manifest: &saved_at(now), left_out: &[] };
+            assert_eq!(latest.merge(&before, &Manifest::default()), saved_at(expected));
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::fs::kinds;
 use crate::fs::logs::{is_log, is_record};
+use crate::fs::stamp::SECOND;
 use crate::model::files::{ancestors, split};
 
 /// A file of this size takes seconds on a slow connection.
@@ -17,6 +18,54 @@ const STEP_WORDS: [&str; 9] =
 const SHARD_WORDS: [&[u8]; 4] = [b"distcp", b"rank", b"rng", b"shard"];
 
 const STATE_WORDS: &str = "checkpoint ckpt last model opt optim optimizer state states weights";
+
+/// The words in the names of the parts that a training needs to go on, and in those of the models
+/// that it saves only now and then.
+const TRAINING_WORDS: &str = "opt optim optimizer rng scaler scheduler";
+const OCCASIONAL_WORDS: &str = "best final";
+
+/// A folder for one checkpoint is filled within so many seconds.
+pub(super) const FILLED_WITHIN_SECS: i64 = 600;
+
+/// Most files of one checkpoint whose times are compared with each other.
+const COMPARED_MAX: usize = 256;
+
+/// A file that a job may have overwritten, with its modification times in nanoseconds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Overwritten<'a> {
+    pub(super) path: &'a [u8],
+    /// The time in the last whole checkpoint.
+    pub(super) before: i64,
+    /// The same as `before` if the job has not written the file since.
+    pub(super) now: i64,
+}
+
+/// Whether a file has a part that is useful only beside its model, such as the optimizer.
+pub(crate) fn is_of_training(file: &[u8]) -> bool {
+    has_word(file, TRAINING_WORDS) && (is_state(file) || kinds::is_binary_data(file))
+}
+
+/// Whether a job has stopped between two files of one folder that it saves together, such as a
+/// model and its optimizer.
+pub(super) fn is_torn(files: &[Overwritten<'_>]) -> bool {
+    let parts = files.iter().filter(|file| {
+        (is_state(file.path) || is_of_training(file.path))
+            && !has_word(file.path, OCCASIONAL_WORDS)
+            && (!is_numbered(file.path) || is_shard(file.path) && step_of(file.path).is_none())
+    });
+    let parts: Vec<_> = parts.take(COMPARED_MAX).collect();
+
+    let is_behind = |old: &Overwritten<'_>, new: &Overwritten<'_>| {
+        let delay = old.before.saturating_sub(new.before);
+        // A file that has followed the other one last time is much older this time.
+        let has_turned = delay > 0 && new.now.saturating_sub(old.now) / 3 > delay.max(SECOND / 3);
+        delay.saturating_abs() <= FILLED_WITHIN_SECS * SECOND
+            && (is_of_training(old.path) || is_of_training(new.path))
+            && (old.now == old.before || has_turned)
+    };
+    let mut written = parts.iter().filter(|file| file.now != file.before);
+    written.any(|new| parts.iter().any(|old| is_behind(old, new)))
+}
 
 /// The folder of the checkpoint to which a file belongs. Logs belong to none.
 pub(crate) fn folder_of(file: &[u8]) -> Option<&[u8]> {
@@ -66,10 +115,11 @@ pub(super) fn is_shard(path: &[u8]) -> bool {
 /// Whether a name is that of a saved model, optimizer or shard. Such a file is of no use beside
 /// the files of another save.
 pub(crate) fn is_state(file: &[u8]) -> bool {
-    let has_word = words(file).any(|word| kinds::is_among(word, STATE_WORDS));
     folder_of(file).is_some()
         && !kinds::is_code(file)
-        && (kinds::is_weights(file) || is_shard(file) || has_word && !is_picture_or_text(file))
+        && (kinds::is_weights(file)
+            || is_shard(file)
+            || has_word(file, STATE_WORDS) && !is_picture_or_text(file))
 }
 
 fn is_picture_or_text(file: &[u8]) -> bool {
@@ -85,6 +135,38 @@ fn words(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     kinds::words(split(path).1)
 }
 
+fn has_word(path: &[u8], list: &str) -> bool {
+    words(path).any(|word| kinds::is_among(word, list))
+}
+
 fn is_step_word(word: &[u8]) -> bool {
     STEP_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known.as_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_save_is_torn_if_a_part_of_the_last_one_is_left() {
+        // Each file has its times before and now, in seconds.
+        for (first, second, expected) in [
+            (("model.pt", 0, 60), ("optimizer.pt", 1, 1), true),
+            (("model.pt", 1, 1), ("optimizer.pt", 0, 60), true),
+            (("model.pt", 0, 120), ("optimizer.pt", 1, 61), true),
+            (("model.pt", 0, 60), ("optimizer.pt", 1, 90), false),
+            (("model.pt", 0, 61), ("optimizer.pt", 1, 60), false),
+            (("model.pt", 0, 9_000), ("optimizer.pt", -5_000, -5_000), false),
+            (("last.pt", 0, 60), ("ema.pt", 1, 1), false),
+            (("model.pt", 0, 60), ("best_optimizer.pt", 1, 1), false),
+            (("model.pt", 0, 60), ("optimizer-3.pt", 1, 1), false),
+        ] {
+            let files = [first, second].map(|(path, before, now)| Overwritten {
+                path: path.as_bytes(),
+                before: before * SECOND,
+                now: now * SECOND,
+            });
+            assert_eq!(is_torn(&files), expected, "{first:?} {second:?}");
+        }
+    }
 }

@@ -38,9 +38,6 @@ const COPIED_MAX: u64 = 128 * 1024 * 1024;
 /// Linux writes data to the disk within 35 s, unless the disk is busy.
 pub(super) const UNFLUSHED_SECS: i64 = 120;
 
-/// A folder for one checkpoint is filled within so many seconds.
-pub(super) const FILLED_WITHIN_SECS: i64 = 600;
-
 /// A file that has lost more bytes than this is cut. Checkpoints of one model differ by less.
 const SHRINKS_BY_MAX: u64 = 1024;
 
@@ -211,7 +208,8 @@ pub(super) fn is_new_checkpoint(path: &[u8], folder: &OwnedFd) -> bool {
     let created = statx(folder, "", AtFlags::EMPTY_PATH, StatxFlags::BTIME);
     let now = clock::wall().secs().cast_signed();
     split(path).1.iter().any(u8::is_ascii_digit)
-        && created.is_ok_and(|about| now - about.stx_btime.tv_sec < FILLED_WITHIN_SECS)
+        && created
+            .is_ok_and(|about| now - about.stx_btime.tv_sec < super::checkpoint::FILLED_WITHIN_SECS)
 }
 
 #[cfg(not(target_os = "linux"))]

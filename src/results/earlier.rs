@@ -18,7 +18,7 @@ use super::lending::Lending;
 use super::plan::{Action, plan};
 use super::scope::Scope;
 use crate::api::client::Client;
-use crate::api::{Code, JobView, Results, Submit};
+use crate::api::{Code, JobStatus, JobView, Results, Submit};
 use crate::client::Error;
 use crate::client::progress::{Notice, Progress, TRY_AGAIN};
 use crate::client::project::upload::Sent;
@@ -222,6 +222,13 @@ impl Search<'_> {
     async fn carry_out(&self, watched: Watched, action: Action) -> Result<Option<Lender>, Error> {
         let id = &watched.indexed.id;
         tracing::debug!(job = id, facts = ?watched.facts, ?action, "planned for an earlier job");
+        let is_lost = watched.job.as_ref().is_some_and(|job| job.state == JobStatus::Lost);
+        if is_lost && !matches!(action, Action::StartWithout { .. } | Action::Refuse(_)) {
+            self.progress.message(&format!(
+                "job {id} was lost, so the new job may start without the files that job {id} wrote \
+                 last; to see them: gpuvine ls {id}"
+            ));
+        }
         match action {
             Action::Upload if watched.is_settled() => self.index.give_up(id),
             Action::Upload | Action::Wait => {}

@@ -26,7 +26,12 @@ pub(super) fn check_directory(
 ) -> Result<(), Failure> {
     let path = to.join(&shared.path);
     let has_data = path.is_file() || path.read_dir().is_ok_and(|mut it| it.next().is_some());
-    if !has_data || Registry::of(&to.canonicalize()?, client).has_pulled(shared.id) {
+    if !has_data {
+        return Ok(());
+    }
+    let registry = Registry::of(&to.canonicalize()?, client);
+    // The files of an ended service may join other files, as those of any job do.
+    if registry.has_pulled(shared.id) || job.state.is_ended() && !registry.has_pulled_any() {
         return Ok(());
     }
     let (path, name) = (path.display(), &job.name);

@@ -56,15 +56,18 @@ pub(in crate::client) fn decide(
 impl Case<'_> {
     /// Whether gpuvine chooses the job's `--out` if the user agrees.
     fn offers_results(self) -> bool {
-        let elements = self.options.array.as_ref().map_or(0, |array| array.indexes.len() as usize);
         // The daemon of this machine may be the old one, and would write whatever the job sends.
         let is_too_old = self.facts.old_node.is_some() && self.options.detach;
         self.options.out.is_empty()
             && self.facts.runs_code
             && !self.facts.is_service
-            && elements <= ELEMENTS_MAX
+            && !self.has_too_many_elements()
             && !is_too_old
             && self.project.root.to_str().is_some()
+    }
+
+    fn has_too_many_elements(self) -> bool {
+        self.options.array.as_ref().is_some_and(|array| array.indexes.len() as usize > ELEMENTS_MAX)
     }
 
     /// The way from the folder in which the command starts to the top of the project.
@@ -101,6 +104,13 @@ fn decide_results(case: Case<'_>, decision: &mut Decision) {
     if is_allowed && case.offers_results() {
         let top = case.way_up().display().to_string();
         decision.out.insert(0, if top.is_empty() { ".".into() } else { top });
+    }
+
+    if is_allowed && case.has_too_many_elements() {
+        let why =
+            format!("results are downloaded only for arrays of up to {ELEMENTS_MAX} elements");
+        let reason = Reason::new(Action::LeaveOut, "a download", why);
+        decision.note(Reason { is_over_limit: true, ..reason });
     }
 
     // A script that expects each job to start afresh must not resume from the job before it.

@@ -152,6 +152,11 @@ impl Registry {
         self.path(id, PULLED).exists()
     }
 
+    pub(crate) fn has_pulled_any(&self) -> bool {
+        let mut files = fs::read_dir(&self.folder).into_iter().flatten().flatten();
+        files.any(|file| file.path().extension().is_some_and(|it| it == PULLED))
+    }
+
     /// Waits until no other process adds a record, or brings a path home.
     pub(super) async fn lock(&self) -> io::Result<File> {
         let lock = self.create(&self.folder.join("lock"))?;

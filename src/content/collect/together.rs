@@ -2,8 +2,9 @@
 //! next attempt, would get a new model with an old optimizer.
 
 use super::Collected;
-use crate::content::checkpoint::{folder_of, is_numbered, is_shard, is_state, step_of};
-use crate::content::whole::FILLED_WITHIN_SECS;
+use crate::content::checkpoint::{
+    FILLED_WITHIN_SECS, folder_of, is_numbered, is_shard, is_state, step_of,
+};
 use crate::fs::logs::is_log;
 use crate::fs::stamp::SECOND;
 use crate::model::files::{Entry, Kind, is_in_or_at, split};

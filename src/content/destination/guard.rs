@@ -7,13 +7,13 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::sync::Arc;
 
 use rustix::fs::{
-    AtFlags, FileType, Mode, OFlags, Stat, linkat, openat, readlinkat, renameat, statat,
+    AtFlags, Dir, FileType, Mode, OFlags, Stat, linkat, openat, readlinkat, renameat, statat,
 };
 use serde_bytes::Bytes;
 
 use super::folders::real_path;
 use super::{Destination, exists};
-use crate::content::checkpoint::{folder_of, is_numbered, is_state};
+use crate::content::checkpoint::{Overwritten, folder_of, is_state, is_torn};
 use crate::content::{RankReport, hash};
 use crate::fs::below::open_file_below;
 use crate::fs::stamp::{FileTime, Stamp};
@@ -21,7 +21,7 @@ use crate::model::files::{Entry, FileHash, Kind, Manifest, join, portable_link, 
 use crate::results::index::{Common, IndexedJob, ResultIndex};
 use crate::results::rule::{self, Arrived, Conflict, Facts, Local, Verdict, Writer};
 use crate::results::scope::{Budget, Scope};
-use crate::runtime::NO_FILE;
+use crate::runtime::{NO_FILE, modified};
 
 /// The job from which files come. With a guard, the rule decides what they replace.
 #[derive(Clone, Debug, Default)]
@@ -252,7 +252,7 @@ impl Destination {
             let Some(folder) = folder_of(path) else { continue };
             let size = self.look(path).map_or(0, |found| found.st_size.cast_unsigned());
             if self.is_shorter(path, entry, size)
-                || size > 0 && checked.insert(folder) && self.lacks_companion(path, manifest)
+                || size > 0 && checked.insert(folder) && self.is_torn(split(path).0, manifest)
             {
                 cut.insert(folder.to_vec());
             }
@@ -260,18 +260,20 @@ impl Destination {
         self.state.lock().cut = cut;
     }
 
-    /// Whether an earlier job has saved a further file with this one, and a job that has started
-    /// without both has not written that file.
-    fn lacks_companion(&self, path: &[u8], manifest: &Manifest) -> bool {
-        let Some(Guard { index: Some(index), .. }) = &self.guard else { return false };
-        let Some((earlier, Writer::Earlier)) = self.indexed(path) else { return false };
-        let folder = split(path).0;
-        self.given(path).is_empty()
-            && index.files_in(folder).iter().any(|(other, common)| {
-                let is_companion =
-                    split(other).0 == folder && is_state(other) && !is_numbered(other);
-                is_companion && common.job == earlier.job && manifest.find(other).is_none()
-            })
+    /// Whether the job has overwritten only a part of the checkpoint that is in a folder here.
+    fn is_torn(&self, folder: &[u8], manifest: &Manifest) -> bool {
+        let entries = self.folder(folder, false).ok().and_then(|open| Dir::read_from(open).ok());
+        let entries = entries.into_iter().flatten().flatten();
+        let mut paths: Vec<_> = entries.map(|it| join(folder, it.file_name().to_bytes())).collect();
+        let removed: BTreeSet<_> = manifest.removed.iter().map(|path| path.as_slice()).collect();
+        paths.retain(|path| !removed.contains(path.as_slice()) && self.selection.has(path));
+
+        let files = paths.iter().filter_map(|path| {
+            let before = modified(&self.look(path)?);
+            let now = manifest.find(path).and_then(|entry| entry.modified).unwrap_or(before);
+            Some(Overwritten { path, before, now })
+        });
+        is_torn(&files.collect::<Vec<_>>())
     }
 
     /// Whether an entry of a running job looks cut. Only the end of the job tells whether it is.

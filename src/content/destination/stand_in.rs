@@ -4,24 +4,27 @@
 //! renames happen there. If the process is killed, the name of the folder has a whole checkpoint.
 //! The real folder comes back afterwards, because a shell or a program may have it open.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::fd::OwnedFd;
 
 use rustix::fs::{
-    AtFlags, Dir, Mode, RenameFlags, fstat, linkat, mkdirat, renameat_with, statat, unlinkat,
+    AtFlags, Dir, FlockOperation, Mode, RenameFlags, flock, fstat, linkat, mkdirat, renameat_with,
+    statat, unlinkat,
 };
 
 use super::Destination;
 use crate::best_effort;
-use crate::content::checkpoint::LARGE_FILE;
+use crate::content::checkpoint::{LARGE_FILE, is_state};
+use crate::content::hash;
 use crate::fs::below::open_below;
 use crate::fs::stamp::{UNFINISHED, is_folder};
-use crate::model::files::split;
+use crate::model::files::{Manifest, split};
 
 /// The real folder comes back when this is dropped.
 pub(super) struct StandIn<'a> {
     real: &'a OwnedFd,
+    /// Locked.
     parent: OwnedFd,
     name: Vec<u8>,
     hidden: Vec<u8>,
@@ -47,8 +50,8 @@ impl Destination {
         }
         let links = with_other_files(real, renames)?;
 
-        let (above, name) = split(path);
-        let (parent, hidden) = (self.folder(above, false).ok()?, self.new_name());
+        let name = split(path).1;
+        let (parent, hidden) = (self.lock_without_stand_in(path)?, hidden_name(name));
         mkdirat(&parent, hidden.as_slice(), Mode::from_raw_mode(about.st_mode)).ok()?;
         let folder = open_below(&parent, &hidden).ok()?;
         let name = name.to_vec();
@@ -62,6 +65,40 @@ impl Destination {
         stand_in.is_in_place = true;
         Some(stand_in)
     }
+
+    /// Removes what killed downloads have left beside the checkpoints of a manifest.
+    pub(super) fn remove_stand_ins(&self, manifest: &Manifest) {
+        let states = manifest.entries.iter().filter(|entry| is_state(&entry.path));
+        let folders: BTreeSet<_> = states.map(|entry| split(&entry.path).0).collect();
+        for folder in folders.into_iter().filter(|folder| !folder.is_empty()) {
+            self.lock_without_stand_in(folder);
+        }
+    }
+
+    /// Locks the parent of a folder against other downloads, and removes an abandoned stand-in.
+    /// Each file there is in the visible folder too, or has a newer version in the visible folder.
+    fn lock_without_stand_in(&self, path: &[u8]) -> Option<OwnedFd> {
+        let (above, name) = split(path);
+        let parent = open_below(&self.folder(above, false).ok()?, b"").ok()?;
+        flock(&parent, FlockOperation::NonBlockingLockExclusive).ok()?;
+
+        let hidden = hidden_name(name);
+        if let Ok(left) = open_below(&parent, &hidden) {
+            for entry in Dir::read_from(&left).ok()?.flatten() {
+                let name = entry.file_name().to_bytes();
+                if !matches!(name, b"." | b"..") {
+                    best_effort::unlink(&left, name);
+                }
+            }
+            unlinkat(&parent, hidden.as_slice(), AtFlags::REMOVEDIR).ok()?;
+        }
+        Some(parent)
+    }
+}
+
+/// The name that a folder and its stand-in exchange.
+fn hidden_name(name: &[u8]) -> Vec<u8> {
+    [UNFINISHED, b"swap-", &hash(name).to_string().as_bytes()[..16]].concat()
 }
 
 /// Adds the files that stay. A link changes their stamps, so they must be quick to read again.

@@ -134,6 +134,7 @@ impl Destination {
             if let Some(Guard { index: Some(index), job, is_pulled: false, .. }) = &self.guard {
                 index.add_if_new(job);
             }
+            self.remove_stand_ins(&manifest);
             self.note_cut_checkpoints(&manifest);
             Ok(self.sorting(&manifest))
         });

@@ -136,9 +136,9 @@ impl Download {
         Received { receipt, account, notes, places, has_some, is_all, lacks_part }
     }
 
-    /// Names the files that a successful job has deleted, and that its scope has left here.
+    /// Names the files that a job has deleted, and that its scope has left here.
     fn undeleted(&self, results: &Manifest, origin: &Origin) -> String {
-        if self.scope() == Scope::Named || origin.is_pulled || !origin.has_succeeded {
+        if self.scope() == Scope::Named || origin.is_pulled || !origin.deletes {
             return String::new();
         }
         let here = results.removed.iter().filter(|path| {

@@ -166,6 +166,12 @@ impl Search<'_> {
             }
             open.push(Watched::new(job.clone(), continued.contains(&job.id)));
         }
+        // Nothing more will arrive of the latest job, but that job may have been lost.
+        let latest = self.latest_jobs(|_| true).into_iter().next();
+        let lacks_files = |job: &IndexedJob| {
+            !self.is_open(job) && !job.is_given_up && !job.account.lost.is_empty()
+        };
+        open.splice(..0, latest.filter(lacks_files).map(|job| Watched::new(job, false)));
         Ok(open)
     }
 

@@ -140,6 +140,10 @@ async fn the_backup_of_a_stopped_service_lacks_what_the_service_has_deleted() {
     desk.run(&format!("{}; gpuvine services stop db", serve("rm pg/old"))).await;
     let told = desk.run(&pull).await;
     assert_eq!(desk.run("cd ../other/backup/pg; ls; cat rows").await, "rows\nrow\nrow\n", "{told}");
+
+    // The next run has other data, of which the backup would keep the deleted files.
+    desk.run(&format!("{}; gpuvine services stop db", serve("rm pg/rows"))).await;
+    has(&desk.ends(1, &pull).await, "is not a backup from this run of db; give --to a new");
     desk.mesh.stop().await.unwrap();
 }
 

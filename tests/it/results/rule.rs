@@ -64,6 +64,18 @@ async fn a_plain_job_that_dies_while_it_saves_leaves_the_earlier_checkpoint_whol
 }
 
 #[deadline::test]
+async fn a_job_that_stops_between_two_files_leaves_the_earlier_checkpoint_whole() {
+    let desk = Desk::new(&[("last/model.pt", "old\n"), ("last/optimizer.pt", "old\n")]).await;
+    let run = "touch -d '1 hour ago' last/*
+        fails gpuvine run --out last -- sh -c 'echo new > last/model.pt; false'";
+    desk.prints(run, &["kept your last/model.pt, because the job seems to have ended"]).await;
+
+    let told = desk.run("gpuvine run --out last -- sort -u last/model.pt last/optimizer.pt").await;
+    assert!(told.contains("old\n") && !told.contains("new\n") && !told.contains("mv "), "{told}");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 async fn a_new_model_waits_for_the_optimizer_that_is_being_written() {
     let desk = Desk::new(&[("last/model.pt", "old"), ("last/optimizer.pt", "old")]).await;
     let (go_on, pause) = pause(&desk);
@@ -146,6 +158,8 @@ async fn a_download_that_is_killed_at_any_step_leaves_a_whole_checkpoint() {
                 break;
             }
             kills += 1;
+            let again = format!("cd ../{call}-{number}; gpuvine pull a >/dev/null; ls -A");
+            assert!(!desk.run(&again).await.contains(".gpuvine-swap"), "{call} {number}");
         }
     }
     assert!(kills >= 10, "{kills}");

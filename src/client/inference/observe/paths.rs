@@ -7,7 +7,7 @@ use std::io::Read as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use super::Depth;
+use super::{Depth, ends_with_shell};
 use crate::client::inference::facts::{Candidate, Contents, Location, OF_DATA, OF_RESULTS};
 use crate::client::project::outgoing::Secrecy;
 use crate::client::project::outside::place_for;
@@ -53,6 +53,8 @@ struct NamedPath {
     spelling: String,
     /// The option before it, such as `--data-dir`. Empty if there is none.
     option: String,
+    /// Whether it is in a line for a shell, which may only keep scratch files there.
+    is_in_shell: bool,
 }
 
 impl Search<'_> {
@@ -64,7 +66,8 @@ impl Search<'_> {
             named.keys().filter_map(|table| self.folder_of_samples(table)).collect();
         for folder in samples {
             let spelling = folder.display().to_string();
-            named.entry(folder).or_insert_with(|| NamedPath { spelling, option: "data".into() });
+            let option = "data".into();
+            named.entry(folder).or_insert(NamedPath { spelling, option, is_in_shell: false });
         }
 
         let mut paths = BTreeSet::new();
@@ -113,7 +116,9 @@ impl Search<'_> {
                 (Some(inside), Some(home)) => home.join(inside),
                 _ => start.join(spelling),
             };
-            let named = NamedPath { spelling: spelling.to_owned(), option: option.to_owned() };
+            let is_in_shell = (2..position + 1).any(|end| ends_with_shell(&command[..end]));
+            let named =
+                NamedPath { spelling: spelling.to_owned(), option: option.to_owned(), is_in_shell };
             paths.entry(normalized(&path)).or_insert(named);
         }
         paths
@@ -238,7 +243,8 @@ impl Search<'_> {
     /// Whether a path that does not exist is probably one that the command creates here. Other
     /// paths may exist on the nodes.
     fn may_be_created(&self, path: &Path, named: &NamedPath) -> bool {
-        let is_temporary = path.starts_with("/tmp") && named.option.starts_with("--");
+        let is_temporary =
+            path.starts_with("/tmp") && (named.option.starts_with("--") || !named.is_in_shell);
         let has_word = |list| words(named.option.as_bytes()).any(|word| is_among(word, list));
         let is_in_home =
             |folder: &Path| std::env::home_dir().is_some_and(|home| folder.starts_with(home));

@@ -15,7 +15,7 @@ use crate::client::project::Project;
 use crate::client::project::outgoing::{Asked, Private, may_leave};
 use crate::client::project::rules::OWN;
 use crate::content::Selection;
-use crate::content::checkpoint::folder_of;
+use crate::content::checkpoint::{folder_of, is_of_training};
 use crate::model::files::{ancestors, join, split};
 use crate::model::folder::resolve;
 use crate::results::lending::Lending;
@@ -59,6 +59,7 @@ pub(crate) struct Chosen {
     /// The paths that `.gpuvineignore` leaves out.
     pub(crate) excluded: BTreeSet<Vec<u8>>,
     /// A result that has got another name, and that is newer than the file with its own name.
+    /// `None` if that file is only a part of its checkpoint.
     pub(crate) newer_beside: Option<String>,
     /// The files that are sent as results of the jobs that it waits for.
     pub(crate) inherited: BTreeSet<Vec<u8>>,
@@ -217,8 +218,15 @@ fn newer_beside(files: &[&Found]) -> Option<String> {
         let path = str::from_utf8(&beside.path).ok()?;
         let (own, _) = path.rsplit_once(".job-")?;
         let own = files.binary_search_by(|found| found.path.as_slice().cmp(own.as_bytes())).ok()?;
-        let is_checkpoint = folder_of(&files[own].path).is_some();
-        (is_checkpoint && beside.modified > files[own].modified).then(|| path.to_owned())
+        let own = files[own];
+        let folder = folder_of(&own.path).filter(|_| beside.modified > own.modified)?;
+        let is_companion = |other: &&Found| {
+            let name = split(&other.path).1;
+            folder_of(&other.path) == Some(folder)
+                && is_of_training(name)
+                && !name.starts_with(split(&own.path).1)
+        };
+        (!is_of_training(&own.path) && !files.iter().any(is_companion)).then(|| path.to_owned())
     })
 }
 
