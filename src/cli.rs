@@ -38,6 +38,7 @@ mod mistakes;
 mod nodes;
 mod output;
 mod pull;
+mod question;
 mod ranks;
 mod remove;
 mod repeat;

@@ -133,10 +133,10 @@ pub(crate) async fn serve_admitted(stream: impl Duplex, upstream: &impl Upstream
 }
 
 async fn pass_on(stream: TcpStream, guard: Arc<Guard>, key: UsedKey, upstream: Arc<impl Upstream>) {
-    let Audience::Account(uid) = guard.audience else {
+    let Audience::Account(account) = guard.audience else {
         return serve_http(stream, &guard, &key, &*upstream).await;
     };
-    if !local_peer::is_of(uid, &stream).await {
+    if !local_peer::is_of(account, &stream).await {
         let closed = Guard::of(Audience::Nobody);
         return drop(timeout(LINGER, serve_http(stream, &closed, &key, &*upstream)).await);
     }

@@ -101,7 +101,7 @@ const IMPORTS: [(&str, &[&str]); 24] = [
         ],
     ),
     ("results", &["api", "client", "clock", "content", "fs", "model", "runtime"]),
-    ("proxy", &["api", "clock", "core::policy", "model", "wire"]),
+    ("proxy", &["api", "clock", "core::policy", "model", "runtime::os::guests", "wire"]),
     ("fs", &["model"]),
     (
         "content",
@@ -475,7 +475,9 @@ fn nothing_is_left_to_be_done() {
 }
 
 /// The files that may contain unsafe code, and why.
-const UNSAFE: [&str; 11] = [
+const UNSAFE: [&str; 12] = [
+    // No crate has a safe function that returns input to a terminal.
+    "src/cli/question.rs",
     // Limits of a child are set between `fork` and `exec`.
     "src/slurm/limits.rs",
     // No crate has a safe function for the leases of `fcntl`.

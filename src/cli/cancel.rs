@@ -8,7 +8,7 @@ use super::exit::{Exit, Failure};
 use super::output::Printer;
 use crate::api::client::{CANCELLED_MAX, Cancellation, Client, ClientError};
 use crate::api::{Code, JobReason, JobStatus, JobView, messages};
-use crate::client::progress::{Notice, Progress as _};
+use crate::client::progress::{Notice, Progress as _, Question};
 use crate::client::user;
 use crate::clock;
 use crate::model::id::JobId;
@@ -82,10 +82,8 @@ fn confirm(jobs: &[JobView], printer: &Printer) -> Result<bool, Failure> {
         1 => format!("1 job ({names})"),
         count => format!("{count} jobs ({names})"),
     };
-    if !printer.can_ask() {
-        return Err(Failure::usage(format!("to cancel {what} without a question, add --yes")));
-    }
-    Ok(printer.confirm(&format!("cancel {what}?"))?)
+    let answer = printer.ask(&Question::required(format!("cancel {what}?")));
+    answer.ok_or_else(|| Failure::usage(format!("to cancel {what} without a question, add --yes")))
 }
 
 /// Cancels jobs in their order, with as few requests as possible.

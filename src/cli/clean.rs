@@ -7,7 +7,7 @@ use super::exit::{Exit, Failure};
 use super::output::Printer;
 use crate::api::client::Client;
 use crate::api::disk::{Clean, DiskKind, DiskQuery, NodeDisk};
-use crate::client::progress::{Notice, Progress as _, size};
+use crate::client::progress::{Notice, Progress as _, Question, size};
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -92,9 +92,8 @@ fn gives_up(nodes: &[NodeDisk], printer: &Printer) -> Result<bool, Failure> {
         false => format!("these {total} may be the only copy"),
     };
     disk::table(only, printer).lines().for_each(|line| printer.message(line));
-    if !printer.can_ask() {
+    printer.ask(&Question::required(format!("{risk}; remove them?"))).ok_or_else(|| {
         let told = format!("{risk}: to remove them, add --yes");
-        return Err(Failure::usage(told).hint("`gpuvine pull JOB` gets the files of a job"));
-    }
-    Ok(printer.confirm(&format!("{risk}; remove them?"))?)
+        Failure::usage(told).hint("`gpuvine pull JOB` gets the files of a job")
+    })
 }

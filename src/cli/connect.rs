@@ -21,6 +21,7 @@ use crate::api::client::{Client, RESTARTS_WITHIN};
 use crate::api::services::ServiceView;
 use crate::api::{Code, messages};
 use crate::model::shell_command::ShellCommand;
+use crate::proxy::local_peer::Account;
 use crate::proxy::models::Models;
 use crate::proxy::named::Named;
 use crate::proxy::pool::Pool;
@@ -218,7 +219,7 @@ fn audience(
     service: Option<&ServiceView>,
     printer: &Printer,
 ) -> Result<Audience, Failure> {
-    let Some(address) = args.listen else { return Ok(Audience::Account(geteuid().as_raw())) };
+    let Some(address) = args.listen else { return Ok(Audience::Account(Account::own())) };
     if let Some(ServiceView { name, .. }) =
         service.filter(|service| service.proven && !service.http)
     {

@@ -2,22 +2,20 @@
 
 mod narrow;
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, Write as _};
 use std::sync::Mutex;
 
 use comfy_table::{Table, presets};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Serialize;
 
 pub(super) use self::narrow::Narrow;
 use super::args::Globals;
 use super::exit::{Exit, Failure};
-use super::stderr;
+use super::{question, stderr};
 use crate::api::ErrorBody;
-use crate::client::progress::Progress;
+use crate::client::progress::{Progress, Question};
 use crate::client::project::news::News;
 use crate::model::text::{printable, printable_json};
-use crate::model::time::Duration;
 
 const BOLD: &str = "\x1b[1m";
 const PLAIN: &str = "\x1b[0m";
@@ -165,41 +163,11 @@ impl Progress for Printer {
     }
 
     fn can_ask(&self) -> bool {
-        io::stdin().is_terminal() && io::stderr().is_terminal() && !self.json
+        !self.json && question::can_ask()
     }
 
-    fn confirm(&self, question: &str) -> io::Result<bool> {
-        stderr::message(&format!("{question} [y/N]"));
-        let mut answer = String::new();
-        io::stdin().read_line(&mut answer)?;
-        Ok(answer.trim().eq_ignore_ascii_case("y"))
-    }
-
-    fn can_offer(&self) -> bool {
-        // Reading would stop a process in the background.
-        let foreground = rustix::termios::tcgetpgrp(io::stdin());
-        // More than an answer is the next line of a pasted script, or the input of the job.
-        let typed_ahead = rustix::io::ioctl_fionread(io::stdin());
-        self.can_ask()
-            && foreground == Ok(rustix::process::getpgrp())
-            && typed_ahead.is_ok_and(|bytes| bytes <= 2)
-    }
-
-    fn offer(&self, question: &str, within: Duration) -> Option<bool> {
-        stderr::message(&format!("{question} [Y/n]"));
-        let input = io::stdin();
-        let within = Timespec::try_from(within).ok()?;
-        let ready = poll(&mut [PollFd::new(&input, PollFlags::IN)], Some(&within)).ok()?;
-
-        let mut answer = String::new();
-        if ready == 0 || input.read_line(&mut answer).ok()? == 0 {
-            return None;
-        }
-        match answer.trim().to_lowercase().as_str() {
-            "" | "y" | "yes" => Some(true),
-            "n" | "no" => Some(false),
-            _ => None,
-        }
+    fn ask(&self, asked: &Question) -> Option<bool> {
+        if self.json { None } else { question::ask(asked) }
     }
 }
 

@@ -93,7 +93,7 @@ pub(crate) fn run(args: Args, printer: &Printer) -> Result<Exit, Failure> {
             check_name(&name)?;
             let Some(mut value) = ask(&name)? else { return Ok(Exit::Interrupted) };
             // A token that was copied from a page often has a space at one end.
-            if !value.contains(&b'\n') && value.trim_ascii() != value {
+            if io::stdin().is_terminal() && value.trim_ascii() != value {
                 value = value.trim_ascii().to_vec();
                 printer.message("removed the spaces around the value");
             }

@@ -7,7 +7,7 @@ use crate::api::client::{Client, ClientError};
 use crate::client::history::advice;
 use crate::client::job::PRIORITIES;
 use crate::client::job::time_limit::duration;
-use crate::client::progress::Progress as _;
+use crate::client::progress::{Progress as _, Question};
 use crate::model::change::JobChange;
 
 #[derive(Debug, clap::Args)]
@@ -52,7 +52,7 @@ pub(crate) async fn update(
     let Values { time, priority, name, at_once } = args.values;
     if let Some(secs) = time
         && printer.can_ask()
-        && !confirm_limit(&args.jobs, secs, client, printer).await?
+        && !confirm_limit(&args.jobs, secs, client, printer).await
     {
         printer.message("no job was changed");
         return Ok(Exit::Failed);
@@ -65,12 +65,7 @@ pub(crate) async fn update(
 }
 
 /// Asks before a time limit ends jobs at once. Returns whether to set that limit.
-async fn confirm_limit(
-    jobs: &[String],
-    secs: u64,
-    client: &Client,
-    printer: &Printer,
-) -> Result<bool, Failure> {
+async fn confirm_limit(jobs: &[String], secs: u64, client: &Client, printer: &Printer) -> bool {
     let mut overdue = Vec::new();
     for job in jobs {
         // The change itself reports a job that cannot be found.
@@ -82,13 +77,15 @@ async fn confirm_limit(
         }
     }
     if overdue.is_empty() {
-        return Ok(true);
+        return true;
     }
 
     for line in &overdue {
         printer.message(line);
     }
-    Ok(printer.confirm("set this time limit?")?)
+    let which = if overdue.len() == 1 { "this job" } else { "these jobs" };
+    let question = Question::caution(format!("set the time limit, and so end {which}?"));
+    printer.ask(&question).unwrap_or(true)
 }
 
 pub(crate) async fn requeue(

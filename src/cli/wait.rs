@@ -73,8 +73,7 @@ async fn wait_and_tell(
     client: &Client,
     printer: &Printer,
 ) -> Result<Exit, Failure> {
-    // A mistake in a name must not hide behind the time limit, or behind a job that has ended.
-    let found = try_join_all(args.jobs.iter().map(|typed| find(client, typed))).await?;
+    let found = find_all(args, client, printer).await?;
     let ids: Vec<String> = found.iter().map(|(_, job)| job.id.clone()).collect();
 
     let mut ends = std::pin::pin!(ends(args, found, client));
@@ -123,6 +122,31 @@ async fn wait_and_tell(
         jobs if jobs.iter().all(is_good) => Exit::Done,
         _ => Exit::Failed,
     })
+}
+
+/// Finds all jobs. If a name is wrong, the other jobs are still awaited, because the next line of a
+/// script may read their results. Such a mistake must not hide behind `--any` or `--timeout`.
+async fn find_all(
+    args: &Args,
+    client: &Client,
+    printer: &Printer,
+) -> Result<Vec<(Client, JobView)>, ClientError> {
+    let (mut found, mut errors) = (Vec::new(), Vec::new());
+    for job in join_all(args.jobs.iter().map(|typed| find(client, typed))).await {
+        match job {
+            Ok(job) => found.push(job),
+            Err(error) => errors.push(error),
+        }
+    }
+    let Some(error) = errors.into_iter().next() else { return Ok(found) };
+
+    if !args.any && args.timeout.is_none() {
+        let ends = join_all(found.into_iter().map(|(home, job)| end_of(client, home, job)));
+        Notice::new(printer, false)
+            .during(|| format!("{error}; waiting for the other jobs"), ends)
+            .await;
+    }
+    Err(error)
 }
 
 /// Waits for all jobs, or with `--any` for the first one. Returns each with its typed name.

@@ -60,6 +60,10 @@ pub(crate) struct Submission {
     pub(crate) has_input: bool,
     /// Whether the user's environment has packages that the job did not get without `--auto`.
     pub(crate) lacks_packages: bool,
+    /// The exported variables that the code names, and that the job did not get.
+    pub(crate) lacks_variables: Vec<String>,
+    /// The version of gpuvine that has submitted the job. `None` before 0.5.0.
+    pub(crate) version: Option<String>,
     /// The jobs of `--after`, by id, because a name may mean another job later.
     pub(crate) after: Vec<SubmitAfter>,
     /// The time of `--begin`, which may have been typed as `+2h`.
@@ -95,7 +99,8 @@ impl Submission {
     /// Begins the record of a job that is submitted now. `None` if the directory was removed.
     pub(crate) fn here() -> Option<Self> {
         let directory = std::env::current_dir().ok()?.into();
-        Some(Self { directory, at: clock::file_time(), ..Self::default() })
+        let version = Some(env!("CARGO_PKG_VERSION").into());
+        Some(Self { directory, at: clock::file_time(), version, ..Self::default() })
     }
 
     /// Notes the present values of the variables that these values of `-e` copy.
@@ -130,6 +135,13 @@ impl Submission {
     /// written, counts as missing.
     pub(crate) fn read(job: &str) -> Option<Self> {
         Self::read_in(&folder(), job)
+    }
+
+    /// The submissions of versions before 0.5.0. Blocks.
+    pub(crate) fn all_of_old_versions() -> Vec<Self> {
+        let folder = folder();
+        let all = ids_in(&folder).filter_map(|job| Self::read_in(&folder, &job));
+        all.filter(|submission| submission.version.is_none()).collect()
     }
 
     fn read_in(folder: &Path, job: &str) -> Option<Self> {

@@ -1,7 +1,7 @@
 //! How the client tells its user what it does, and what it waits for.
 
 use std::future::Future;
-use std::io;
+use std::sync::mpsc::{self, RecvTimeoutError};
 
 use bytesize::ByteSize;
 use tokio::sync::watch;
@@ -20,6 +20,10 @@ const TOLD_EVERY: Duration = Duration::from_secs(30);
 
 /// Time between two attempts while something is starting.
 pub(crate) const TRY_AGAIN: Duration = Duration::from_millis(100);
+
+/// How long a question waits if its command can do without an answer, and if it cannot.
+const OPTIONAL_WITHIN: Duration = Duration::from_secs(30);
+const REQUIRED_WITHIN: Duration = Duration::from_mins(10);
 
 /// The user of a front end.
 pub(crate) trait Progress: Sync {
@@ -42,21 +46,50 @@ pub(crate) trait Progress: Sync {
         }
     }
 
-    /// Whether somebody can answer a question.
+    /// Whether a question would be asked at present.
     fn can_ask(&self) -> bool;
 
-    /// Asks a question, and returns whether the answer is yes.
-    fn confirm(&self, question: &str) -> io::Result<bool>;
+    /// Asks a question. Without an answer, the caller does what it does without a terminal.
+    fn ask(&self, question: &Question) -> Option<bool>;
+}
 
-    /// Whether a question would disturb no script that runs in a terminal.
-    fn can_offer(&self) -> bool {
-        false
+/// One sentence to which the answer is yes or no.
+pub(crate) struct Question {
+    pub(crate) text: String,
+    /// What Enter means.
+    pub(crate) default: bool,
+    pub(crate) within: Duration,
+}
+
+impl Question {
+    /// Enter means yes, and the command goes on without an answer.
+    pub(crate) const fn offer(text: String) -> Self {
+        Self { text, default: true, within: OPTIONAL_WITHIN }
     }
 
-    /// Asks a question to which Enter means yes. `None` without a clear answer in this time.
-    fn offer(&self, _question: &str, _within: Duration) -> Option<bool> {
-        None
+    /// Enter means no, and the command goes on without an answer.
+    pub(crate) const fn caution(text: String) -> Self {
+        Self { text, default: false, within: OPTIONAL_WITHIN }
     }
+
+    /// Enter means no, and the command fails without a yes.
+    pub(crate) const fn required(text: String) -> Self {
+        Self { text, default: false, within: REQUIRED_WITHIN }
+    }
+}
+
+/// Does work on this thread. Tells the user `what` happens if that takes longer than a second.
+pub(crate) fn telling<T>(progress: &dyn Progress, what: &str, work: impl FnOnce() -> T) -> T {
+    let (working, done) = mpsc::sync_channel::<()>(0);
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            if done.recv_timeout(SILENT_FOR) == Err(RecvTimeoutError::Timeout) {
+                progress.message(what);
+            }
+        });
+        let _working = working;
+        work()
+    })
 }
 
 /// Tells the user what a command waits for if that takes longer than a second, at most once.

@@ -1,6 +1,6 @@
 //! The project that travels with a job: the folder that a user works in, as it is now.
 
-mod cache;
+pub(super) mod cache;
 mod copies;
 pub(super) mod data;
 pub(crate) mod direct;

@@ -68,6 +68,8 @@ pub(crate) struct Explanation {
     #[serde(flatten)]
     pub(crate) explained: Explained,
     pub(crate) decision: Vec<Reason>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) variables: Vec<Reason>,
 }
 
 impl Sender<'_> {
@@ -232,7 +234,8 @@ impl Sender<'_> {
             let manifest = hash(b"").to_string();
             submit.files = Some(SubmitFiles { manifest, folder: String::new() });
         }
-        Ok(Explanation { explained: self.client.explain(&submit).await?, decision: reasons })
+        let (variables, decision) = reasons.into_iter().partition(Reason::is_about_variables);
+        Ok(Explanation { explained: self.client.explain(&submit).await?, decision, variables })
     }
 
     /// Sends the project, the data and the installer of a job.

@@ -359,7 +359,9 @@ fn gpu(
         memory_bytes: gpu.memory_bytes,
         state,
         why: messages::gpu_reason(node, gpu, &gpu.processes).filter(|_| state != GpuStatus::Free),
-        utilization: load.and_then(|load| load.utilization).map(|percent| percent.min(100)),
+        utilization: load
+            .and_then(|load| super::views::utilization(gpu, load))
+            .map(|percent| percent.min(100)),
         memory_used_bytes: free.map(|free| gpu.memory_bytes.saturating_sub(free)),
         power_watts: load.and_then(|load| load.details.power_watts),
         temperature: load.and_then(|load| load.details.temperature),

@@ -17,6 +17,7 @@ use crate::model::array::Indexes;
 use crate::model::command_line::CommandLine;
 use crate::model::compat::features::Feature;
 use crate::model::exit_status::ExitStatus;
+use crate::model::id::SIMULATED_GPU;
 use crate::model::id::{GpuUuid, JobId, NodeId};
 use crate::model::report::{Gpu, LeaseView, NO_SENIORITY};
 use crate::model::request::Need;
@@ -191,6 +192,13 @@ pub(super) fn gpus_as_last_known(snapshot: &Snapshot, last: &GpuLoad) -> Vec<Gpu
     nodes.flat_map(|node| node.gpus().iter().map(move |it| view(node, it))).collect()
 }
 
+/// A simulated GPU reports no figure, because the tasks on it compute on the CPU. Without a task,
+/// the GPU is idle.
+pub(super) fn utilization(gpu: &Gpu, load: &GpuFigures) -> Option<u8> {
+    let is_idle = gpu.uuid.0.starts_with(SIMULATED_GPU) && gpu.leases().next().is_none();
+    load.utilization.or_else(|| is_idle.then_some(0))
+}
+
 fn gpu(node: &NodeSnapshot, gpu: &Gpu, load: &GpuLoad) -> GpuView {
     let of_node = load.get(&node.report().node).into_iter().flatten();
     let load = of_node.into_iter().find(|load| load.uuid == gpu.uuid);
@@ -218,7 +226,7 @@ fn gpu(node: &NodeSnapshot, gpu: &Gpu, load: &GpuLoad) -> GpuView {
         memory_bytes: gpu.memory_bytes,
         unified_memory: gpu.unified_memory,
         memory_free_bytes: load.and_then(|load| load.memory_free_bytes),
-        utilization: load.and_then(|load| load.utilization),
+        utilization: load.and_then(|load| utilization(gpu, load)),
         details: load.map(|load| load.details.clone()),
         state: node.gpu_state(gpu),
         lease_seq: gpu.seq.0,

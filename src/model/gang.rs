@@ -7,6 +7,24 @@ use serde::{Deserialize, Serialize};
 use crate::model::id::{JobId, NodeId};
 use crate::model::task::TaskId;
 
+/// Whether a command or a script names a program whose processes connect to those on other nodes.
+pub(crate) fn names_launcher(text: &str) -> bool {
+    const LAUNCHERS: [&str; 10] = [
+        "MASTER_ADDR",
+        "accelerate",
+        "deepspeed",
+        "horovodrun",
+        "mpiexec",
+        "mpirun",
+        "ray",
+        "srun",
+        "torch.distributed",
+        "torchrun",
+    ];
+    let mut words = text.split(|sign: char| !sign.is_alphanumeric() && !"._".contains(sign));
+    words.any(|word| LAUNCHERS.contains(&word) || word.starts_with("torch.distributed."))
+}
+
 /// Most nodes of one job. Where all of its tasks are has to fit into its record.
 pub const NODES_MAX: u32 = 64;
 

@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 
 use super::header;
 use super::keys::Keys;
+use super::local_peer::Account;
 use super::site::{host_name, is_localhost, is_same_origin};
 use crate::api::{ApiError, Code};
 use crate::model::time::Duration;
@@ -31,8 +32,7 @@ pub(super) type UsedKey = Arc<Mutex<Option<String>>>;
 
 /// Who may use a port.
 pub(crate) enum Audience {
-    /// Programs of this account of the machine, and of root.
-    Account(u32),
+    Account(Account),
     /// The client was checked before.
     Everybody,
     /// HTTP clients anywhere that have one of these keys.

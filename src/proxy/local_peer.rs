@@ -8,6 +8,7 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::sync::Semaphore;
 
+use crate::runtime::os::guests;
 use crate::spawn;
 
 /// The tables of TCP sockets, see proc_net(5). Other systems than Linux have none.
@@ -16,16 +17,30 @@ const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
 /// A table that changes while it is read may lack a socket.
 const READS_MAX: usize = 3;
 
-/// Whether the client of a connection is this user or root. Also true if the system does not tell.
-pub(crate) async fn is_own(stream: &TcpStream) -> bool {
-    is_in_tables(rustix::process::geteuid().as_raw(), stream).await
+/// The programs that may use a port: those of one account, and on Linux those of root. The tasks of
+/// other users do not count, although they may run under that account.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Account {
+    pub(crate) user: u32,
+    /// The supervisor of the task for which the port was opened.
+    pub(crate) supervisor: Option<u32>,
 }
 
-/// Whether the client of a connection is this user, or on Linux root.
-pub(crate) async fn is_of(user: u32, stream: &TcpStream) -> bool {
+impl Account {
+    pub(crate) fn own() -> Self {
+        Self { user: rustix::process::geteuid().as_raw(), supervisor: None }
+    }
+}
+
+/// Whether the client of a connection is of this account. Also true if the system does not tell.
+pub(crate) async fn is_own(stream: &TcpStream) -> bool {
+    is_in_tables(Account::own(), stream).await
+}
+
+pub(crate) async fn is_of(account: Account, stream: &TcpStream) -> bool {
     match cfg!(target_os = "macos") {
-        true => is_listed("/usr/sbin/lsof", user, stream).await,
-        false => is_in_tables(user, stream).await,
+        true => is_listed("/usr/sbin/lsof", account.user, stream).await,
+        false => is_in_tables(account, stream).await,
     }
 }
 
@@ -42,7 +57,7 @@ async fn is_listed(lsof: &str, user: u32, stream: &TcpStream) -> bool {
     listed.is_ok_and(|it| String::from_utf8_lossy(&it.stdout).lines().any(|line| line == wanted))
 }
 
-async fn is_in_tables(user: u32, stream: &TcpStream) -> bool {
+async fn is_in_tables(Account { user, supervisor }: Account, stream: &TcpStream) -> bool {
     let (Ok(client), Ok(server)) = (stream.peer_addr(), stream.local_addr()) else { return false };
     let look = move || {
         let tables = TABLES.iter().cycle().take(READS_MAX * TABLES.len());
@@ -57,7 +72,12 @@ async fn is_in_tables(user: u32, stream: &TcpStream) -> bool {
         None => spawn::blocking(look).await,
     };
     match found {
-        Ok(Some(Owner::User(uid))) => uid == 0 || uid == user,
+        Ok(Some(Owner::User { uid: 0, .. })) => true,
+        Ok(Some(Owner::User { uid, .. })) if uid != user => false,
+        Ok(Some(Owner::User { uid, .. })) if uid != Account::own().user => true,
+        Ok(Some(Owner::User { inode, .. })) => {
+            spawn::blocking(move || !guests::may_hold(inode, supervisor)).await.unwrap_or(false)
+        }
         Ok(Some(Owner::Gone)) | Err(_) => false,
         // A client that has reset the connection is in no table either.
         Ok(None) => stream.peer_addr().is_ok(),
@@ -66,9 +86,18 @@ async fn is_in_tables(user: u32, stream: &TcpStream) -> bool {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Owner {
-    User(u32),
+    User {
+        uid: u32,
+        inode: u64,
+    },
     /// The client has closed its socket, which the table then shows as one of root.
     Gone,
+}
+
+impl Owner {
+    const fn new(uid: u32, inode: u64) -> Self {
+        if inode == 0 { Self::Gone } else { Self::User { uid, inode } }
+    }
 }
 
 /// Looks up one socket, see sock_diag(7). Reading a whole table takes milliseconds.
@@ -98,7 +127,8 @@ fn ask_kernel(client: SocketAddr, server: SocketAddr) -> Option<Owner> {
     let mut answer = [0; 88];
     let len = rustix::io::read(&kernel, &mut answer).ok()?;
     let (uid, inode) = answer[80..].split_first_chunk()?;
-    let owner = if inode == [0; 4] { Owner::Gone } else { Owner::User(u32::from_ne_bytes(*uid)) };
+    let inode = u32::from_ne_bytes(inode.try_into().ok()?);
+    let owner = Owner::new(u32::from_ne_bytes(*uid), inode.into());
     (len == answer.len() && answer[4..6] == BY_FAMILY && answer[17] != LISTENS).then_some(owner)
 }
 
@@ -116,7 +146,8 @@ fn owner(table: &str, client: SocketAddr, server: SocketAddr) -> Option<Owner> {
         if !is(from, client) || !is(to, server) {
             return None;
         }
-        Some(uid.parse().ok().filter(|_| inode != "0").map_or(Owner::Gone, Owner::User))
+        let numbers = uid.parse().ok().zip(inode.parse().ok());
+        Some(numbers.map_or(Owner::Gone, |(uid, inode)| Owner::new(uid, inode)))
     })
 }
 

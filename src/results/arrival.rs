@@ -57,7 +57,8 @@ pub(crate) fn describe(job: &JobView) -> Option<String> {
         Some(_) => account.kept_line(&job.id),
         None => account.line(&job.id),
     };
-    let missing = job.state.is_ended().then(|| account_of(&job.id)).flatten().and_then(line);
+    let has_files = job.state.is_ended() && job.files_removed.is_none();
+    let missing = has_files.then(|| account_of(&job.id)).flatten().and_then(line);
     let parts: Vec<_> = stored.into_iter().chain(missing).collect();
     (!parts.is_empty()).then(|| parts.join("; "))
 }

@@ -20,7 +20,7 @@ use super::scope::Scope;
 use crate::api::client::Client;
 use crate::api::{Code, JobStatus, JobView, Results, Submit};
 use crate::client::Error;
-use crate::client::progress::{Notice, Progress, TRY_AGAIN};
+use crate::client::progress::{Notice, Progress, Question, TRY_AGAIN};
 use crate::client::project::upload::Sent;
 use crate::client::start_files::StartFiles;
 use crate::clock;
@@ -245,7 +245,7 @@ impl Search<'_> {
                 let refusal = not_here(id, &why);
                 let question =
                     format!("{}; start with the files that are here?", refusal.error.message);
-                if !self.progress.can_ask() || !self.progress.confirm(&question)? {
+                if self.progress.ask(&Question::required(question)) != Some(true) {
                     let how = "to start with the files that are here, submit in a terminal";
                     return Err(refusal.hint(how));
                 }

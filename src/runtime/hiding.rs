@@ -10,6 +10,10 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Hiding {
     /// Files, sockets and folders, each before the folders that contain it.
     pub(crate) hidden: Vec<PathBuf>,
+    /// Folders whose links count as hidden paths if they lead to folders of the same account.
+    /// In a home directory, only links with hidden names count.
+    #[serde(default)]
+    pub(crate) with_links: Vec<PathBuf>,
     /// Exceptions in the hidden paths.
     pub(crate) open: Vec<OpenPath>,
     /// The open paths that the owner has not chosen. Each counts only if it leads to a file with

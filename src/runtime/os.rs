@@ -4,6 +4,7 @@ pub(crate) mod abstract_sockets;
 pub(super) mod account;
 pub(super) mod control_groups;
 pub(super) mod descriptors;
+pub(crate) mod guests;
 pub(super) mod load;
 pub(crate) mod mount_table;
 pub(crate) mod open_files;

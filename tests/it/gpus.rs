@@ -36,7 +36,7 @@ async fn a_gpu_that_another_program_uses_is_shown_and_not_given_to_a_task() {
     // GPU load is available on every node.
     let gpus = beta.client().live_gpus().await.unwrap();
     let figures = gpus.iter().map(|gpu| (gpu.memory_free_bytes, gpu.utilization));
-    let wanted = [(Some(59 << 30), Some(99)), (Some(80 << 30), None)];
+    let wanted = [(Some(59 << 30), Some(99)), (Some(80 << 30), Some(0))];
     assert_eq!(figures.collect::<Vec<_>>(), wanted);
     let board = beta.output(&["gpus"]).await.unwrap();
     assert!(board.contains(&format!("sleep (pid {pid}) run by ")), "{board}");

@@ -1,7 +1,9 @@
 //! A command works without options: gpuvine finds its inputs, its results and its GPUs.
 
+mod mentions;
 pub(crate) mod outside;
 pub(crate) mod question;
+mod secrets;
 
 use std::fs;
 use std::path::Path;
@@ -66,6 +68,17 @@ async fn without_a_yes_a_job_starts_without_the_new_files_of_the_job_before_it()
     assert_eq!(succeeds(alpha, &root, "run -G0 --auto sh look.sh").await.0, "2\n");
     succeeds(alpha, &root, "pull second").await;
     assert_eq!(succeeds(alpha, &root, "run -G0 sh look.sh").await.0, "2\n");
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_job_with_out_resumes_from_a_plain_job() {
+    let mesh = mesh(&[("alpha", "none")]).await;
+    let root = project(&mesh, &PROJECT);
+    for (line, step) in [("run -G0 sh train.sh", "1\n"), ("run -G0 --out out sh train.sh", "2\n")] {
+        succeeds(&mesh.nodes[0], &root, line).await;
+        assert_eq!(read(root.join("out/step")), step);
+    }
     mesh.stop().await.unwrap();
 }
 

@@ -65,6 +65,7 @@ mod nvml;
 mod packages;
 mod pipelines;
 mod privacy;
+mod questions;
 mod race;
 mod reading;
 mod relay;

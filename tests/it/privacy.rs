@@ -6,10 +6,11 @@ use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
+use test_support::port::ReservedPort;
 
 use crate::isolation::{SOMEBODY, as_somebody};
 use crate::live::mesh::{Mesh, Node, Program};
-use crate::support::{call, code, gpuvine, laptop_options, program, skipped, text};
+use crate::support::{call, code, gpuvine, lacks, laptop_options, program, skipped, text};
 
 /// Each file contains its own name. `.aws` is a link, as managers of dotfiles create them.
 const FILL_HOME: &str = r#"cd
@@ -161,6 +162,47 @@ async fn only_the_owners_jobs_see_the_home_directory() {
         let told = lab.refusal(bob, &options).await;
         assert!(told.contains("open_paths"), "{told}");
     }
+    lab.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_cache_behind_a_link_is_hidden_too() {
+    let Some(mut lab) = Lab::new(&["--user", "ada"], "").await else { return };
+    let (ada, bob) = (lab.laptop("ada").await, lab.laptop("bob").await);
+    let disk = lab.homes.path().join("disk");
+    fs::create_dir(&disk).unwrap();
+    give_to_account(&disk);
+    let disk = disk.display();
+    lab.as_owner(&format!("cd; mv .cache {disk}; ln -s {disk}/.cache; echo mine > .cache/a.py"))
+        .await;
+
+    let script = format!("cat {disk}/.cache/a.py; echo changed > {disk}/.cache/a.py");
+    assert_eq!(lab.job(bob, &[], &script).await, "");
+    assert_eq!(lab.job(ada, &[], &script).await, "mine\n");
+    lab.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn only_the_owners_jobs_can_call_a_forwarded_port() {
+    if lacks("curl") || lacks("python3") {
+        return;
+    }
+    let Some(mut lab) = Lab::new(&["--user", "ada"], "").await else { return };
+    let (ada, bob) = (lab.laptop("ada").await, lab.laptop("bob").await);
+    let ports = [ReservedPort::new().unwrap(), ReservedPort::new().unwrap()];
+    let [local, inner] = [ports[0].number, ports[1].number];
+    let server = &lab.mesh.nodes[0];
+    let serve = format!("echo private > page; exec python3 -m http.server -b 127.0.0.1 {inner}");
+    let submit = ["submit", "-G0", "--no-upload", "-J", "web", "sh", "-c", &serve];
+    server.output(&submit).await.unwrap();
+    lab.as_owner(&format!("until curl -s 127.0.0.1:{inner}; do :; done")).await;
+    server.output(&["forward", "-d", "web", &format!("{local}:{inner}")]).await.unwrap();
+
+    let call = format!("curl -sf 127.0.0.1:{local}/page");
+    assert_eq!(lab.job(bob, &[], &call).await, "");
+    assert_eq!(lab.job(ada, &[], &call).await, "private\n");
+    assert_eq!(lab.as_owner(&call).await, "private\n");
+    server.output(&["cancel", "web"]).await.unwrap();
     lab.mesh.stop().await.unwrap();
 }
 

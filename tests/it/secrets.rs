@@ -76,10 +76,20 @@ async fn until_removed(mesh: &Mesh, after: &str) {
 }
 
 #[deadline::test]
+async fn a_value_from_a_pipe_keeps_its_outer_spaces() {
+    let mesh = mesh(&[("alpha", "none")]).await;
+    let alpha = &mesh.nodes[0];
+    assert_eq!(code(&user(alpha, &["secret", "set", "PHRASE"], "  two words \n").await), 0);
+    let printed = output(alpha, &["run", "-G0", "--", "sh", "-c", r#"echo "[$PHRASE]""#]).await;
+    assert_eq!(printed, "[  two words ]");
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 async fn a_secret_is_set_given_to_jobs_overridden_and_removed() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
-    let set = user(alpha, &["secret", "set", "HF_TOKEN"], &format!("\u{feff}{VALUE} \r\n")).await;
+    let set = user(alpha, &["secret", "set", "HF_TOKEN"], &format!("\u{feff}{VALUE}\r\n")).await;
     assert!(code(&set) == 0 && !has_value(&[set.stdout, set.stderr].concat()));
     let file = config(alpha).join("gpuvine/secrets/HF_TOKEN");
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);

@@ -18,6 +18,7 @@ pub(crate) mod host;
 pub(crate) mod lan;
 pub(crate) mod load;
 pub(crate) mod small_disk;
+pub(crate) mod window;
 pub(crate) mod witness;
 
 pub(crate) fn program() -> Program {

@@ -14,6 +14,7 @@ use tokio::net::unix::pipe::OpenOptions;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::time::timeout;
 
+use crate::inference::question::in_terminal;
 use crate::support::{Fifo, mesh};
 
 /// A terminal with a shell in which `$g` is `gpuvine run` on a node, without GPUs.
@@ -227,17 +228,13 @@ async fn a_time_limit_that_has_passed_is_confirmed_or_announced() {
     let (mesh, _go) = place().await;
     let alpha = &mesh.nodes[0];
     let old = Fifo::new(mesh.root().join("old"));
-    let answered = Fifo::new(mesh.root().join("answered"));
     let script = format!("sleep 2; echo > {}; sleep 1000", old.path.display());
     let submit = ["submit", "--no-upload", "-G0", "--name=long", "--", "sh", "-c", &script];
     alpha.output(&submit).await.unwrap();
     old.written().await;
 
-    let mut terminal = Terminal::open(alpha, mesh.root()).await;
-    terminal.types("${g% run *} update long --time 1s 9>&-; echo > answered").await;
-    terminal.types("n").await;
-    answered.written().await;
-    terminal.close().await;
+    let shown = in_terminal(alpha, mesh.root(), "update long --time 1s || true", "n\n").await;
+    assert!(shown.contains("no job was changed"), "{shown}");
     let job = alpha.client().jobs(false).await.unwrap().remove(0);
     assert_eq!((job.state, job.details.time_limit_secs), (JobStatus::Running, None));
 

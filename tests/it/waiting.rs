@@ -136,3 +136,12 @@ async fn cancelling_ends_what_waits_and_everything_that_runs() {
         .unwrap();
     mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn wait_awaits_the_other_jobs_before_it_fails_for_an_unknown_one() {
+    let desk = crate::support::desk::Desk::new(&[]).await;
+    let script = "submit -J a --out result sh -c 'sleep 2; echo done > result'
+        gpuvine wait a unknown || echo exit $?; cat result";
+    desk.prints(script, &["exit 1\ndone\n"]).await;
+    desk.mesh.stop().await.unwrap();
+}

@@ -186,7 +186,9 @@ def test_a_node_that_cannot_isolate_jobs_asks_in_a_terminal(new_machine, answer,
         server.run("mount --make-rprivate /; mount --rbind / /mnt", "root")
         start = f"sudo -E chroot --userspec ada /mnt script -qec '{start}' /dev/null"
 
-    told = server.run(start, typed=f"{answer}\n")
+    # gpuvine reads only what is typed after its question.
+    user = f"until grep -qs y/N ~/screen; do sleep 0.1; done; echo {answer}" if answer else "true"
+    told = server.run(f"({user}) | {start} | tee ~/screen")
     assert "can read and change all your files" in told
     assert ("[y/N]" in told) == bool(answer)
     [node] = json.loads(server.run("gpuvine nodes --json"))

@@ -13,7 +13,7 @@ use crate::cli::exit::Failure;
 use crate::cli::output::Printer;
 use crate::client::history::Submission;
 use crate::client::job::JobOptions;
-use crate::client::progress::Progress as _;
+use crate::client::progress::{Progress as _, Question};
 use crate::client::sources::STDIN;
 use crate::client::user;
 use crate::model::shell_command::ShellCommand;
@@ -54,12 +54,15 @@ pub(super) async fn record(
 
     check_variables(&typed.job.env, now)?;
 
-    let question = format!("submit that in {}?", submission.directory.display());
-    if !is_confirmed && !printer.can_ask() {
-        return Err(Failure::usage(format!("cannot ask: {question}")).hint("to agree, add --yes"));
-    }
-    if !is_confirmed && !printer.confirm(&question)? {
-        return Err(Code::Failed.error("no job was submitted").into());
+    let question = format!("submit that command line in {}?", submission.directory.display());
+    match if is_confirmed { Some(true) } else { printer.ask(&Question::required(question.clone())) }
+    {
+        Some(true) => {}
+        Some(false) => return Err(Code::Failed.error("no job was submitted").into()),
+        None => {
+            let told = Failure::usage(format!("cannot ask: {question}"));
+            return Err(told.hint("to agree, add --yes"));
+        }
     }
 
     submission.name.clone_from(&job.name);

@@ -8,12 +8,13 @@ use crate::client::submit::Explanation;
 use crate::model::shell_command::ShellCommand;
 
 pub(in crate::cli) fn print(explanation: &Explanation, printer: &Printer) -> Result<Exit, Failure> {
-    let Explanation { explained, decision } = explanation;
+    let Explanation { explained, decision, variables } = explanation;
     let verb = if explained.command_line.details.service.is_some() { "serve" } else { "run" };
     let command = ShellCommand::new("gpuvine").arg(verb).args(&explained.command_line.words);
     printer.message(&format!("not submitted: {command}"));
     if !printer.json {
-        inference::table(decision).iter().for_each(|line| printer.message(line));
+        let lines = inference::table(decision.iter().chain(variables));
+        lines.iter().for_each(|line| printer.message(line));
     }
     let starts = explained.nodes.iter().any(|node| node.chosen);
     if !starts {

@@ -6,7 +6,7 @@ mod reconnect;
 mod results;
 mod startup;
 
-use std::io::{ErrorKind, IsTerminal as _};
+use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use bytes::Bytes;
@@ -34,6 +34,7 @@ use crate::client::history::Submission;
 use crate::client::pipeline::arrival::Returning;
 use crate::client::progress::Notice;
 use crate::client::progress::when_ready;
+use crate::client::progress::{Progress as _, Question};
 use crate::client::project::direct::Startup;
 use crate::clock;
 use crate::core::jobs::input::Limits;
@@ -317,19 +318,15 @@ impl<'a> Session<'a> {
     /// A signal while attached to a detached job. On a terminal, asks whether to cancel the job.
     /// Returns an exit code if the program should end now.
     async fn detach(&mut self, job: String, signal: u8) -> Result<Option<Exit>, Failure> {
-        let is_asked = signal == 2 && std::io::stdin().is_terminal() && !self.printer.json;
-        if is_asked {
-            self.message(&format!("cancel job {job}? [y/N]"));
-            let answer = spawn::blocking(|| {
-                let mut answer = String::new();
-                std::io::stdin().read_line(&mut answer).map(|_| answer)
-            });
+        if signal == 2 && self.printer.can_ask() {
+            let (printer, question) = (*self.printer, format!("cancel job {job}?"));
+            let answer = spawn::blocking(move || printer.ask(&Question::caution(question)));
             let answer = tokio::select! {
-                answer = answer => answer.ok().and_then(Result::ok).unwrap_or_default(),
+                answer = answer => answer.ok().flatten(),
                 // Ctrl-C again: leave the job alone.
-                _ = self.signals.next() => String::new(),
+                _ = self.signals.next() => None,
             };
-            if answer.trim().eq_ignore_ascii_case("y") {
+            if answer == Some(true) {
                 self.client.cancel(&job, false).await?;
                 return Ok(None);
             }

@@ -6,7 +6,7 @@ use std::path::Path;
 use super::{Args, Ticket};
 use crate::cli::exit::Failure;
 use crate::cli::output::Printer;
-use crate::client::progress::Progress as _;
+use crate::client::progress::{Progress as _, Question};
 use crate::config::Config;
 use crate::config::privacy::is_private;
 use crate::doctor::can_isolate;
@@ -50,7 +50,8 @@ pub(super) async fn ask(
     }
 
     printer.message(&format!("{NOT_ISOLATED}; `gpuvine doctor` shows how to enable isolation"));
-    Ok(Some(!printer.confirm("run the jobs of other users anyway?")?))
+    let question = "let the jobs of other users run here, with access to all your files?";
+    Ok(printer.ask(&Question::caution(question.into())).map(|agrees| !agrees))
 }
 
 /// The question comes before the daemon has looked for GPUs, because jobs may start at once.

@@ -1,7 +1,7 @@
 //! What a user has agreed to add to the jobs of a project. It is stored on the user's machine, so a
 //! cloned project cannot agree by itself.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use crate::client::job::JobOptions;
 use crate::client::{Error, state_home};
 use crate::content::hash;
+use crate::fs::stamp::Stamp;
 use crate::model::text::printable;
-use crate::model::time::WallTime;
 
 const VARIABLE: &str = "GPUVINE_AUTO";
 
@@ -27,6 +27,16 @@ pub(crate) enum Addition {
     OutsidePaths,
     Results,
     Gpus,
+    /// Each variable has its own answer, and this kind has none.
+    Variables,
+}
+
+/// Something of the user's that needs an answer of its own.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Item {
+    /// An absolute path, with all that is in it.
+    Path(String),
+    Variable(String),
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -42,8 +52,9 @@ pub(in crate::client) struct Consent {
     pub(super) declined: BTreeSet<Addition>,
     /// The packages that an accepted question has named.
     pub(super) named_packages: BTreeSet<String>,
-    /// When a question was last left without an answer.
-    pub(super) unanswered_at: Option<WallTime>,
+    /// The answers for single paths. `None` in a file of 0.4.0, whose answers are for whole kinds.
+    pub(super) paths: Option<BTreeMap<String, bool>>,
+    pub(super) variables: BTreeMap<String, bool>,
 }
 
 impl Consent {
@@ -68,15 +79,43 @@ impl Consent {
     }
 
     pub(super) fn allows(&self, addition: Addition) -> bool {
-        self.is_for_all || self.accepted.contains(&addition)
+        self.answer(addition) == Some(true)
     }
 
-    pub(super) fn is_open(&self, addition: Addition) -> bool {
-        !self.allows(addition) && !self.declined.contains(&addition)
+    /// The answer for a kind of addition. `None` if the user has given none.
+    pub(super) fn answer(&self, addition: Addition) -> Option<bool> {
+        if self.is_for_all || self.accepted.contains(&addition) {
+            return Some(true);
+        }
+        self.declined.contains(&addition).then_some(false)
+    }
+
+    /// The answer for an item. A path has the answer of the nearest folder that has one.
+    pub(super) fn answer_for(&self, item: &Item) -> Option<bool> {
+        match item {
+            _ if self.is_for_all => Some(true),
+            Item::Variable(name) => self.variables.get(name).copied(),
+            Item::Path(path) => {
+                let mut folders = Path::new(path).ancestors().filter_map(Path::to_str);
+                folders.find_map(|folder| self.paths.as_ref()?.get(folder).copied())
+            }
+        }
+    }
+
+    pub(super) fn record(&mut self, item: &Item, answer: bool) {
+        match item {
+            Item::Path(path) => self.paths.get_or_insert_default().insert(path.clone(), answer),
+            Item::Variable(name) => self.variables.insert(name.clone(), answer),
+        };
     }
 
     pub(in crate::client) fn has_answers(&self) -> bool {
         self.is_for_all || !self.accepted.is_empty() || !self.declined.is_empty()
+    }
+
+    /// Whether ignored paths are offered that nothing names. Only the first question lists them.
+    pub(super) fn takes_guesses(&self) -> bool {
+        self.is_for_all || !self.has_answers()
     }
 
     pub(super) fn save(&self, root: &Path) -> io::Result<()> {
@@ -88,6 +127,11 @@ impl Consent {
         fs::write(&new, serde_json::to_vec_pretty(self)?)?;
         fs::rename(new, file)
     }
+}
+
+/// When the answers for the project in `root` were last stored, in nanoseconds since 1970.
+pub(super) fn stored_at(root: &Path) -> Option<i128> {
+    Some(Stamp::from(&file_for(root).and_then(fs::metadata).ok()?).changed)
 }
 
 /// A damaged file counts as no answer.

@@ -12,9 +12,9 @@ mod torch;
 
 use std::path::PathBuf;
 
-use super::consent::{Addition, Consent};
+use super::consent::{Addition, Consent, Item};
 use super::decision::{Action, Decision, Reason};
-use super::facts::Facts;
+use super::facts::{Facts, Variable};
 use crate::client::job::JobOptions;
 use crate::client::progress::size;
 use crate::client::project::Project;
@@ -48,6 +48,12 @@ pub(in crate::client) fn decide(
         decide_results(case, &mut decision);
         gpus::decide(case, &mut decision);
     }
+    decide_variables(facts, consent, &mut decision);
+    for file in &facts.untracked_keys {
+        let why = "may have a key or a password, and neither git nor .gpuvineignore ignores it";
+        decision.note(Reason::new(Action::Send, file, why));
+    }
+    decision.has_launcher = facts.assumptions.has_launcher;
     assumptions::decide(&facts.assumptions, options, &mut decision);
     decision.torch = torch::decide(facts, options, &decision);
     decision
@@ -88,6 +94,25 @@ fn note_options(options: &JobOptions, decision: &mut Decision) {
     }
     for out in &options.out {
         decision.note(Reason::new(Action::BringBack, out, "--out names it"));
+    }
+}
+
+fn decide_variables(facts: &Facts, consent: &Consent, decision: &mut Decision) {
+    for Variable { name, value } in &facts.variables {
+        let Some(value) = value else {
+            let why = "a variable that may be secret; pass it with -e or `gpuvine secret set`";
+            decision.note(Reason::new(Action::LeaveOut, name, why));
+            decision.secret_variables.push(name.clone());
+            continue;
+        };
+        let item = Item::Variable(name.clone());
+        let answer = consent.answer_for(&item);
+        let reason = Reason::new(Action::Pass, name, "you have exported it, and the code names it");
+        decision.note(reason.needing_own(Addition::Variables, item, answer));
+        match answer {
+            Some(true) => decision.variables.push((name.clone(), value.clone())),
+            _ => decision.withheld_variables.push(name.clone()),
+        }
     }
 }
 

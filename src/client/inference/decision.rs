@@ -1,11 +1,10 @@
 //! What a job gets besides its options, and why.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use serde::Serialize;
 
-use super::consent::Addition;
+use super::consent::{Addition, Item};
 use super::facts::Contents;
 use crate::client::progress::size;
 use crate::client::project::Additions;
@@ -34,6 +33,13 @@ pub(in crate::client) struct Decision {
     pub(in crate::client) adapts_python: bool,
     /// The lines of the job's code that may not work on a node, each as a message.
     pub(in crate::client) warnings: Vec<String>,
+    /// The exported variables that the job gets, each with its value.
+    pub(in crate::client) variables: Vec<(String, String)>,
+    /// The names of those that lack a yes, and of those that no yes passes.
+    pub(in crate::client) withheld_variables: Vec<String>,
+    pub(in crate::client) secret_variables: Vec<String>,
+    /// Whether the code starts a launcher that connects the nodes of a job.
+    pub(in crate::client) has_launcher: bool,
     pub(in crate::client) files: Additions,
     /// Further values of `--data`. A job has values for `--out` and `--gpus` only if no option has.
     pub(in crate::client) data: Vec<Data>,
@@ -71,6 +77,12 @@ pub(crate) struct Reason {
     /// False if that consent is missing.
     #[serde(rename = "applies")]
     pub(super) is_applied: bool,
+    /// What needs an answer of its own. If this is empty, the answer for the kind counts.
+    #[serde(skip)]
+    pub(super) items: Vec<Item>,
+    /// Whether the user has said no to those items.
+    #[serde(skip)]
+    pub(super) is_declined: bool,
     /// Whether the line is worth a question by itself.
     #[serde(skip)]
     pub(super) is_needed: bool,
@@ -84,6 +96,7 @@ pub(crate) struct Reason {
 pub(super) enum Action {
     Install,
     Send,
+    Pass,
     BringBack,
     Occupy,
     LeaveOut,
@@ -95,20 +108,16 @@ impl Decision {
         let is_alike = |other: &&mut Reason| {
             (other.action, &other.why, other.addition)
                 == (reason.action, &reason.why, reason.addition)
+                && (other.is_applied, other.is_declined) == (reason.is_applied, reason.is_declined)
         };
         let Some(line) = self.reasons.iter_mut().find(is_alike) else {
             let position = self.reasons.partition_point(|other| other.action <= reason.action);
             return self.reasons.insert(position, reason);
         };
         line.names.extend(reason.names);
+        line.items.extend(reason.items);
         line.bytes = line.bytes.into_iter().chain(reason.bytes).reduce(u64::saturating_add);
         line.has_more_bytes |= reason.has_more_bytes;
-    }
-
-    /// The kinds of additions that the job does not get.
-    pub(super) fn missing(&self) -> BTreeSet<Addition> {
-        let missing = self.reasons.iter().filter(|reason| !reason.is_applied && reason.is_needed);
-        missing.filter_map(|reason| reason.addition).collect()
     }
 
     /// Whether the node may need the empty list with this name.
@@ -120,7 +129,8 @@ impl Decision {
 
     /// Whether the user's environment has packages that `--auto` would add.
     pub(in crate::client) fn lacks_packages(&self) -> bool {
-        self.missing().contains(&Addition::Packages)
+        let mut missing = self.reasons.iter().filter(|it| !it.is_applied && it.is_needed);
+        missing.any(|reason| reason.addition == Some(Addition::Packages))
     }
 }
 
@@ -134,6 +144,8 @@ impl Reason {
             why: why.into(),
             addition: None,
             is_applied: true,
+            items: Vec::new(),
+            is_declined: false,
             is_needed: true,
             is_over_limit: false,
         }
@@ -148,6 +160,16 @@ impl Reason {
         Self { addition: Some(addition), is_applied, ..self }
     }
 
+    pub(super) fn needing_own(self, addition: Addition, item: Item, answer: Option<bool>) -> Self {
+        let reason = self.needing(addition, answer == Some(true));
+        Self { items: vec![item], is_declined: answer == Some(false), ..reason }
+    }
+
+    /// Whether the line passes variables. Released programs that read the JSON know no such line.
+    pub(in crate::client) fn is_about_variables(&self) -> bool {
+        self.action == Action::Pass
+    }
+
     /// Whether the job starts without something if the consent for this line is missing.
     pub(super) fn is_missed(&self) -> bool {
         self.is_needed
@@ -158,6 +180,7 @@ impl Reason {
         let action = match self.action {
             Action::Install => "install",
             Action::Send => "send",
+            Action::Pass => "pass",
             Action::BringBack => "bring back",
             Action::Occupy => "occupy",
             Action::LeaveOut => "leave out",
@@ -169,16 +192,19 @@ impl Reason {
             names.push_str(&format!(" and {} more", self.names.len() - most));
         }
 
+        printable(&format!("  {action:<10}  {names}{}: {}", self.size(), self.why))
+    }
+
+    /// Its size in brackets after a space, or nothing.
+    pub(super) fn size(&self) -> String {
         let least = if self.has_more_bytes { "at least " } else { "" };
-        let bytes =
-            self.bytes.map(|bytes| format!(" ({least}{})", size(bytes))).unwrap_or_default();
-        printable(&format!("  {action:<10}  {names}{bytes}: {}", self.why))
+        self.bytes.map(|bytes| format!(" ({least}{})", size(bytes))).unwrap_or_default()
     }
 }
 
 /// The lines of `--explain`.
-pub(crate) fn table(reasons: &[Reason]) -> Vec<String> {
-    let (applied, missing): (Vec<_>, Vec<_>) = reasons.iter().partition(|reason| reason.is_applied);
+pub(crate) fn table<'a>(reasons: impl Iterator<Item = &'a Reason>) -> Vec<String> {
+    let (applied, missing): (Vec<_>, Vec<_>) = reasons.partition(|reason| reason.is_applied);
     let mut lines = Vec::new();
     for (title, reasons) in
         [("gpuvine would:", applied), ("after a yes, or with --auto, it would also:", missing)]

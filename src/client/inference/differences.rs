@@ -29,6 +29,17 @@ pub(crate) fn hint(job: &JobView, output: &str) -> Option<String> {
     let project = Project::around(directory, &shared_folders())?;
 
     let rerun = ShellCommand::new("gpuvine rerun").arg(&job.id);
+    // A program that lacks a variable names it, or lacks a module of the project.
+    let is_missed = |name: &&String| match name.as_str() {
+        "PYTHONPATH" => output.contains("No module named "),
+        name => output.contains(name),
+    };
+    if let Some(name) = submission.lacks_variables.iter().find(is_missed) {
+        let rerun = rerun.literal("-e").arg(name);
+        let told =
+            format!("you have exported {name}, but the job did not get it; to pass it: {rerun}");
+        return Some(printable(&told));
+    }
     if submission.lacks_packages
         && let Some(message) = missing_package(output, &project)
     {

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use serde::{Deserialize, Serialize};
+
 use super::requirement::Requirement;
 use crate::client::project::outgoing::Secrecy;
 use crate::client::project::{Project, Unasked};
@@ -23,7 +25,7 @@ pub(in crate::client) struct Facts {
     pub(super) project: Option<Project>,
     /// The project's list of packages, relative to the folder in which the command starts.
     pub(super) list: Option<PathBuf>,
-    /// Whether the command seems to run Python, or a script of the project.
+    /// Whether the command seems to run Python, or a script or a program of the project.
     pub(in crate::client) runs_code: bool,
     pub(super) is_service: bool,
     /// The name of a node before 0.4 that may get the job.
@@ -43,12 +45,23 @@ pub(in crate::client) struct Facts {
     pub(super) assumptions: Assumptions,
     /// The paths that the job would not get by itself.
     pub(super) candidates: Vec<Candidate>,
+    /// The exported variables that the code names, except for those that an option sets.
+    pub(super) variables: Vec<Variable>,
+    /// The files that are sent although git does not track them and they may have keys.
+    pub(in crate::client) untracked_keys: Vec<String>,
     /// Without those that `--out` names, and those that git ignores.
     pub(super) unasked: Unasked,
     /// What the latest jobs without `--out` have left on nodes.
     pub(in crate::client) recent: Recent,
     /// Whether the job is sent weights that git neither tracks nor ignores.
     pub(super) has_untracked_weights: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Variable {
+    pub(super) name: String,
+    /// `None` if it looks like a secret.
+    pub(super) value: Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -170,6 +183,8 @@ pub(super) struct Assumptions {
     pub(super) chooses_devices: bool,
     /// The lines that activate an environment outside of the project, such as `run.sh line 2`.
     pub(super) outside_environments: Vec<String>,
+    /// Whether the code starts a launcher that connects the nodes of a job.
+    pub(super) has_launcher: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -189,8 +204,10 @@ pub(super) struct Candidate {
     /// Absolute. A path in the project may be a link.
     pub(super) path: PathBuf,
     pub(super) location: Location,
-    /// Set if the command names it: the option before it, which may be empty.
+    /// Set if the command names it, or if the code has its whole path outside of the project: the
+    /// option or the setting before it, which may be empty.
     pub(super) option: Option<String>,
+    pub(super) mention: Mention,
     /// `None` if it does not exist.
     pub(super) contents: Option<Contents>,
     pub(super) secrecy: Option<Secrecy>,
@@ -198,6 +215,16 @@ pub(super) struct Candidate {
     pub(super) is_downloaded: bool,
     /// Whether it is outside of the project, and in a place from which programs are run.
     pub(super) is_for_programs: bool,
+}
+
+/// How clearly the code or a configuration names a path.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Mention {
+    #[default]
+    None,
+    /// By a word that may mean something else, or by its folder.
+    Vague,
+    Clear,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -219,6 +246,8 @@ pub(super) struct Contents {
     pub(super) bytes: u64,
     /// Whether there are more files than were counted.
     pub(super) is_cut: bool,
+    /// Whether it has files that no job has written.
+    pub(super) has_own_files: bool,
     pub(super) has_data: bool,
     pub(super) has_weights: bool,
 }

@@ -6,19 +6,24 @@ mod code;
 mod conda;
 pub(super) mod environment;
 mod list;
+mod mentions;
 mod metadata;
 mod paths;
 mod script;
 mod slurm;
 mod torch;
+mod variables;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use self::code::Code;
+use self::mentions::Mentions;
+use super::decision::Decision;
 use super::facts::{Facts, ListedTorch, ScriptComment};
 use crate::client::Error;
 use crate::client::job::{Job, JobOptions};
+use crate::client::project::outgoing::{KeySearch, Secrecy};
 use crate::client::project::packages::{self, Needs};
 use crate::client::project::{Project, Scan, list_project};
 use crate::client::start_files::Named;
@@ -52,15 +57,12 @@ pub(in crate::client) fn observe(
     depth: Depth,
 ) -> Result<Observed, Error> {
     let options = &job.options;
-    let Some(project) = &named.project else {
-        let list = packages::on_node(options.deps.as_deref(), options.chdir.is_some())?;
-        let assumptions = assumptions::read(&[Code::of_command(&options.command)], job);
-        return Ok(Observed { facts: Facts { list, assumptions, ..Facts::default() }, scan: None });
-    };
+    let Some(project) = &named.project else { return without_project(job, depth) };
     let earlier = named.earlier(options);
     let scan = list_project(&project.root, &named.places(), earlier.as_ref())?;
     let command = if job.typed.is_empty() { &options.command } else { &job.typed };
-    let code = code::find(&[command, job.typed_program.as_slice()].concat(), project, &scan);
+    let with_program = [command, job.typed_program.as_slice()].concat();
+    let (code, mentions) = mentions::read(&with_program, project, &scan);
     let used = environment::used_in_project(project, &code, &scan);
 
     let follows_environment =
@@ -82,17 +84,24 @@ pub(in crate::client) fn observe(
         assumptions.outside_environments = environment::activated_outside(project, &code);
     }
     let venv = environment::place_in_project(project, used.as_deref(), &scan);
-    let mut facts = Facts { list, torch, script, venv, assumptions, ..Facts::default() };
+    let untracked_keys = scan.untracked_keys(&project.root);
+    let mut facts =
+        Facts { list, torch, script, venv, assumptions, untracked_keys, ..Facts::default() };
     if depth == Depth::Project {
         return Ok(Observed { facts, scan: Some(scan) });
     }
 
+    let runs_code = needs.runs_code || code.first().is_some_and(|it| it.runs_program(project));
+    facts.variables = variables::exported(&mentions.variables, options, Some(project), runs_code);
     let words = words_of(options.assignments.iter().chain(command));
-    if needs.runs_code {
+    if runs_code {
         let results = index_of(&project.root).larger_than(0);
         let written = results.iter().map(|(path, _)| path.as_slice()).collect();
-        let search = paths::Search { project, named, scan: &scan, written, depth };
-        facts.candidates = search.candidates(&words, options.assignments.len());
+        let (scan, mentions, keys) = (&scan, &mentions, KeySearch::of(&project.root));
+        let builds = code.iter().any(Code::builds);
+        let search =
+            paths::Search { project, named, scan, mentions, builds, keys: &keys, written, depth };
+        facts.candidates = search.candidates(&words, options.assignments.len(), &facts.variables);
     }
     if needs.runs_code && follows_environment {
         let start = project.root.join(&project.folder);
@@ -111,7 +120,7 @@ pub(in crate::client) fn observe(
         scripts.filter(|line| !line.trim_start().starts_with('#')).flat_map(str::split_whitespace);
     facts = Facts {
         project: Some(project.clone()),
-        runs_code: needs.runs_code,
+        runs_code,
         is_service: job.details.service.is_some(),
         has_untracked_weights: scan.has_untracked(&project.root, |path| {
             is_weights(path) && !unasked.files.contains_key(path)
@@ -122,6 +131,35 @@ pub(in crate::client) fn observe(
         ..facts
     };
     Ok(Observed { facts, scan: Some(scan) })
+}
+
+fn without_project(job: &Job, depth: Depth) -> Result<Observed, Error> {
+    let options = &job.options;
+    let list = packages::on_node(options.deps.as_deref(), options.chdir.is_some())?;
+    let command = Code::of_command(&options.command);
+    let mut mentions = Mentions::default();
+    if depth != Depth::Project {
+        mentions.add_variables(&command);
+    }
+    let variables = variables::exported(&mentions.variables, options, None, false);
+    let assumptions = assumptions::read(&[command], job);
+    Ok(Observed { facts: Facts { list, assumptions, variables, ..Facts::default() }, scan: None })
+}
+
+/// Searches the single files for keys that a decision adds as data. They may be large, so they are
+/// read only after a yes. Returns whether one of them has a key. Blocks.
+pub(in crate::client) fn mark_keys(facts: &mut Facts, decision: &Decision) -> bool {
+    let Some(project) = &facts.project else { return false };
+    let keys = KeySearch::of(&project.root);
+    let mut has_found = false;
+    for candidate in &mut facts.candidates {
+        let is_data = decision.data.iter().any(|data| data.named == candidate.name);
+        if is_data && keys.finds_at(&candidate.path) {
+            candidate.secrecy = Some(Secrecy::Credentials);
+            has_found = true;
+        }
+    }
+    has_found
 }
 
 /// What the command needs from its project. `prefix` is the user's environment. If that takes the

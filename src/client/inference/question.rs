@@ -1,75 +1,136 @@
-//! Asks a user once whether the jobs of a project get the additions that gpuvine has found.
+//! Asks a user whether the jobs of a project get the additions that gpuvine has found, and says
+//! what a job gets and lacks.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::consent::{Addition, Consent};
 use super::decision::{Action, Decision, PACKAGES_NAMED_MAX, Reason};
 use crate::api::messages;
-use crate::client::progress::Progress;
-use crate::clock;
+use crate::client::progress::{Progress, Question};
+use crate::model::shell_command::ShellCommand;
 use crate::model::text::printable;
-use crate::model::time::{Duration, WallTime};
 
-const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
+/// More files of one folder with one extension are listed as a pattern.
+const ALIKE_MAX: usize = 5;
 
-/// A script that submits many jobs in a terminal waits for one question, and not for each.
-const ASKED_AGAIN_AFTER: Duration = Duration::from_hours(1);
-
-/// Asks about the kinds of additions that have no answer yet, and stores the answer for the project
-/// in `root`. Returns whether there was a question.
+/// Asks about the additions that have no answer yet, and stores the answer for the project in
+/// `root`. Returns whether there was a question.
 pub(in crate::client) fn ask(
     decision: &Decision,
     consent: &mut Consent,
     root: &Path,
     progress: &dyn Progress,
 ) -> bool {
-    let since = |at: WallTime| clock::wall().secs().abs_diff(at.secs());
-    let is_unattended =
-        consent.unanswered_at.is_some_and(|at| since(at) < ASKED_AGAIN_AFTER.as_secs());
-    if open(decision, consent).is_empty() || is_unattended || !progress.can_offer() {
+    let offered = open(decision, consent);
+    if !offered.iter().any(|reason| reason.is_needed) || !progress.can_ask() {
         return false;
     }
-
-    let is_open =
-        |reason: &&Reason| reason.addition.is_some_and(|addition| consent.is_open(addition));
-    let offered: Vec<&Reason> = decision.reasons.iter().filter(is_open).collect();
-    progress.message("to run this command as it runs here, gpuvine would also:");
-    offered.iter().for_each(|reason| progress.message(&reason.line()));
-
-    let mut additions: BTreeSet<_> = offered.iter().filter_map(|reason| reason.addition).collect();
-    match progress
-        .offer("do that, for this job and for later jobs of this project?", ANSWERED_WITHIN)
-    {
-        Some(true) => {
-            // A later job starts with the results, which git mostly ignores.
-            if additions.contains(&Addition::Results) && consent.is_open(Addition::IgnoredFiles) {
-                additions.insert(Addition::IgnoredFiles);
-            }
-            consent.accepted.append(&mut additions);
-            for reason in offered.iter().filter(|reason| reason.action == Action::Install) {
-                consent
-                    .named_packages
-                    .extend(reason.names.iter().take(PACKAGES_NAMED_MAX).cloned());
-            }
+    if let Some(answer) = progress.ask(&Question::offer(printable(&sentence(&offered)))) {
+        offered.iter().for_each(|reason| record(reason, answer, consent));
+        if let Err(error) = consent.save(root) {
+            let told = format!("cannot store the answer, so the next job asks again: {error}");
+            progress.message(&told);
         }
-        Some(false) => consent.declined.append(&mut additions),
-        None => consent.unanswered_at = Some(clock::wall()),
-    }
-    if let Err(error) = consent.save(root) {
-        progress.message(&format!("cannot store the answer, so the next job asks again: {error}"));
     }
     true
 }
 
-/// Says what has changed among the additions of a project, and names those that have no answer.
-/// After a question, the user has seen the additions already.
-pub(in crate::client) fn tell(
-    decision: &Decision,
-    consent: &Consent,
-    was_asked: bool,
-    progress: &dyn Progress,
-) {
+/// The additions that have no answer.
+fn open<'a>(decision: &'a Decision, consent: &Consent) -> Vec<&'a Reason> {
+    let is_open = |reason: &&Reason| match reason.addition {
+        Some(addition) if reason.items.is_empty() => consent.answer(addition).is_none(),
+        Some(_) => !reason.is_applied && !reason.is_declined,
+        None => false,
+    };
+    decision.reasons.iter().filter(is_open).collect()
+}
+
+fn record(reason: &Reason, answer: bool, consent: &mut Consent) {
+    reason.items.iter().for_each(|item| consent.record(item, answer));
+    let Some(addition) = reason.addition.filter(|it| *it != Addition::Variables) else { return };
+    if !answer {
+        // A no to a further path does not take back an earlier yes.
+        if !consent.allows(addition) {
+            consent.declined.insert(addition);
+        }
+        return;
+    }
+
+    consent.accepted.insert(addition);
+    // A later job starts with the results, which git mostly ignores.
+    if addition == Addition::Results && consent.answer(Addition::IgnoredFiles).is_none() {
+        consent.accepted.insert(Addition::IgnoredFiles);
+    }
+    if reason.action == Action::Install {
+        consent.named_packages.extend(reason.names.iter().take(PACKAGES_NAMED_MAX).cloned());
+    }
+}
+
+/// The question. It names every path and every variable that a yes would cover.
+fn sentence(offered: &[&Reason]) -> String {
+    let (mut packages, mut gets, mut places) = (Vec::new(), Vec::new(), Vec::new());
+    for reason in offered {
+        let names = reason.names.iter();
+        match reason.action {
+            Action::Install => packages.extend(names.cloned()),
+            Action::BringBack if reason.items.is_empty() => places.insert(0, "the project".into()),
+            Action::Send | Action::BringBack => {
+                if reason.action == Action::BringBack {
+                    places.extend(names.cloned());
+                }
+                if reason.action == Action::Send || reason.bytes.is_some() {
+                    gets.push(format!("{}{}", grouped(&reason.names).join(", "), reason.size()));
+                }
+            }
+            Action::Pass => gets.extend(names.map(|name| format!("your variable {name}"))),
+            Action::Occupy => gets.extend(names.cloned()),
+            Action::LeaveOut => {}
+        }
+    }
+    if !packages.is_empty() {
+        let more = packages.split_off(packages.len().min(PACKAGES_NAMED_MAX)).len();
+        packages.extend((more > 0).then(|| format!("{more} more")));
+        let noun = if packages.len() == 1 { "package" } else { "packages" };
+        gets.push(format!("your {noun} {}", with_and(&packages)));
+    }
+
+    let gets = (!gets.is_empty()).then(|| format!("get {}", with_and(&gets)));
+    let writes = (!places.is_empty())
+        .then(|| format!("write and delete files in {}, as a local run would", with_and(&places)));
+    let wishes: Vec<String> = gets.into_iter().chain(writes).collect();
+    format!("may this job and later jobs of this project {}?", wishes.join(", and "))
+}
+
+/// Replaces many files of one kind by a pattern.
+fn grouped(paths: &[String]) -> Vec<String> {
+    let mut by_pattern: BTreeMap<_, Vec<&String>> = BTreeMap::new();
+    for path in paths {
+        let extension = Path::new(path).extension().filter(|_| !path.ends_with('/'));
+        let pattern = extension.map(|it| Path::new(path).with_file_name("*").with_extension(it));
+        by_pattern.entry(pattern).or_default().push(path);
+    }
+    let names = by_pattern.into_iter().flat_map(|(pattern, paths)| match pattern {
+        Some(pattern) if paths.len() > ALIKE_MAX => {
+            vec![format!("{} files {}", paths.len(), pattern.display())]
+        }
+        _ => paths.into_iter().cloned().collect(),
+    });
+    let mut names: Vec<String> = names.collect();
+    names.sort_unstable();
+    names
+}
+
+fn with_and(parts: &[String]) -> String {
+    match parts {
+        [first @ .., last] if !first.is_empty() => format!("{} and {last}", first.join(", ")),
+        _ => parts.concat(),
+    }
+}
+
+/// Says what has changed among the additions of a project. After a question, the user has seen the
+/// additions already.
+pub(in crate::client) fn tell(decision: &Decision, was_asked: bool, progress: &dyn Progress) {
     let mut lines = Vec::new();
     for reason in
         decision.reasons.iter().filter(|reason| reason.is_applied && reason.addition.is_some())
@@ -83,27 +144,58 @@ pub(in crate::client) fn tell(
         progress.message("to run this command as it runs here, gpuvine will also:");
         lines.iter().for_each(|line| progress.message(line));
     }
+}
 
-    for reason in decision.reasons.iter().filter(|reason| reason.is_over_limit) {
+/// Names what a job lacks. If the user wants only warnings, that leaves out what a job of this
+/// project has never had.
+pub(in crate::client) fn tell_missing(
+    decision: &Decision,
+    consent: &Consent,
+    is_quiet: bool,
+    progress: &dyn Progress,
+) {
+    for reason in decision.reasons.iter().filter(|reason| reason.is_over_limit && !is_quiet) {
         let names = printable(&messages::list(&reason.names));
         progress.message(&format!("the job runs without {names}: {}", reason.why));
     }
 
-    let open = open(decision, consent);
-    if open.is_empty() {
-        return;
-    }
-    let is_meant =
-        |reason: &&Reason| reason.addition.is_some_and(|addition| open.contains(&addition));
+    let is_told = |reason: &&Reason| {
+        let had_yes = reason.addition.is_some_and(|addition| consent.allows(addition));
+        reason.is_missed() && reason.action != Action::Pass && (had_yes || !is_quiet)
+    };
     // Only the first few are named, and a missing package at least ends the job with an error.
-    let reasons =
-        decision.reasons.iter().rev().filter(is_meant).filter(|reason| reason.is_missed());
-    let names = printable(&messages::list(reasons.flat_map(|reason| &reason.names)));
+    let missed: Vec<&Reason> = open(decision, consent).into_iter().filter(is_told).collect();
+    let names = printable(&messages::list(missed.iter().rev().flat_map(|reason| &reason.names)));
     if !names.is_empty() {
         progress.message(&format!("the job runs without {names}; to add what it has here: --auto"));
     }
+
+    let [plain, secret] = [&decision.withheld_variables, &decision.secret_variables];
+    if let Some(first) = plain.first() {
+        let (names, option) = (plain.join(", "), ShellCommand::new("-e").arg(first));
+        progress.message(&format!(
+            "the job does not get {names}, which you have exported and the code names; to pass a \
+             variable: {option}"
+        ));
+    }
+    if let Some(first) = secret.first() {
+        progress.message(&format!(
+            "the job does not get {}, which the code names and which may be secret; to pass a \
+             secret: -e {first}, or for all jobs `gpuvine secret set {first}`",
+            secret.join(", ")
+        ));
+    }
 }
 
-fn open(decision: &Decision, consent: &Consent) -> BTreeSet<Addition> {
-    decision.missing().into_iter().filter(|addition| consent.is_open(*addition)).collect()
+/// Names the files that are sent although they may have keys, unless the last job has had them too.
+pub(in crate::client) fn tell_untracked_keys(files: &[String], progress: &dyn Progress) {
+    let new = files.iter().filter(|file| progress.note(&format!("key {file}")));
+    let new: Vec<String> = new.cloned().collect();
+    if !new.is_empty() {
+        progress.message(&printable(&format!(
+            "the job gets {}, which may have a key or a password; to keep a file here, add it to \
+             .gitignore or .gpuvineignore",
+            grouped(&new).join(", ")
+        )));
+    }
 }

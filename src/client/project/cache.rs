@@ -9,11 +9,21 @@ use rustix::process::{Pid, test_kill_process};
 
 use crate::best_effort;
 use crate::client::folders::{or_temporary, user_folder};
+use crate::content::hash;
+use crate::fs::stamp::Stamp;
 use crate::model::time::Duration;
+
+/// Names one version of a file: the hash of its path and its stamp.
+pub(super) type Version = [u8; 32];
+
+pub(super) fn version(path: &[u8], Stamp { size, inode, modified, changed }: &Stamp) -> Version {
+    let (size, inode) = (size.to_le_bytes(), inode.to_le_bytes());
+    hash(&[&size, &inode, &modified.to_le_bytes()[..], &changed.to_le_bytes(), path].concat()).0
+}
 
 /// A folder whose entries can be made again.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Cache {
+pub(in crate::client) enum Cache {
     /// A file for each project, with the hashes of its files.
     Hashes,
     /// Summaries of repositories.
@@ -24,6 +34,8 @@ pub(super) enum Cache {
     Hub,
     /// A file for each directory, with what its last submission has told the user.
     News,
+    /// A file for each project, with the variables and the paths that its code names.
+    Mentions,
 }
 
 impl Cache {
@@ -34,6 +46,7 @@ impl Cache {
             Self::Git => "gpuvine-git",
             Self::Hub => "gpuvine-hub",
             Self::Images => "gpuvine-images",
+            Self::Mentions => "gpuvine-mentions",
             Self::News => "gpuvine-news",
         };
         let usual = user_folder("XDG_CACHE_HOME", ".cache")?.join(name);
@@ -42,10 +55,23 @@ impl Cache {
         Some(if matches!(self, Self::Git | Self::Hashes) { or_temporary(usual) } else { usual })
     }
 
+    pub(in crate::client) fn read(self, name: &str) -> Option<Vec<u8>> {
+        fs::read(self.folder()?.join(name)).ok()
+    }
+
+    /// Errors are ignored, because the entry can be made again.
+    pub(in crate::client) fn write(self, name: &str, bytes: &[u8]) {
+        if let Some(folder) = self.folder().filter(|folder| self.create_and_prune(folder).is_ok()) {
+            best_effort::write(folder.join(name), bytes);
+        }
+    }
+
     /// How many of the newest entries always stay, and for how long the others do.
     const fn keeps(self) -> (usize, Duration) {
         match self {
-            Self::Hashes | Self::Hub | Self::News => (0, Duration::from_hours(90 * 24)),
+            Self::Hashes | Self::Hub | Self::Mentions | Self::News => {
+                (0, Duration::from_hours(90 * 24))
+            }
             // A run may still be sending a recent summary.
             Self::Git => (32, Duration::from_mins(10)),
             Self::Images => (0, Duration::from_hours(7 * 24)),

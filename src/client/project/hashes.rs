@@ -6,12 +6,11 @@ use std::io;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 
-use super::cache::Cache;
+use super::cache::{Cache, Version, version};
 use super::scan::{Found, Scan, What, unless_gone};
 use crate::client::Error;
 use crate::clock;
 use crate::content::{has_writer, hash, hash_start, map_parallel};
-use crate::fs::stamp::Stamp;
 use crate::model::files::{Entry, FileHash, Kind, Manifest};
 
 /// Hashes are remembered only for projects with more bytes: others are read as fast.
@@ -20,9 +19,6 @@ const REMEMBERED_MIN: u64 = 1024 * 1024;
 /// Most bytes that are read only to learn whether a transfer exceeds its limit. The other side may
 /// already have files that are new here.
 pub(super) const UNASKED_READ_MAX: u64 = 4_000_000_000;
-
-/// Names one version of a file: the hash of its path and its stamp.
-pub(super) type Version = [u8; 32];
 
 /// The hashes of an earlier time. In their file, each follows its version.
 type Known = HashMap<Version, FileHash>;
@@ -51,11 +47,6 @@ pub(super) fn known(cache: Option<&Path>) -> Known {
     let bytes = cache.and_then(|cache| fs::read(cache).ok()).unwrap_or_default();
     let (pairs, _) = bytes.as_chunks().0.as_chunks();
     pairs.iter().map(|[version, hash]| (*version, FileHash(*hash))).collect()
-}
-
-fn version(path: &[u8], Stamp { size, inode, modified, changed }: &Stamp) -> Version {
-    let (size, inode) = (size.to_le_bytes(), inode.to_le_bytes());
-    hash(&[&size, &inode, &modified.to_le_bytes()[..], &changed.to_le_bytes(), path].concat()).0
 }
 
 /// The manifest of a project. `root` is its folder.

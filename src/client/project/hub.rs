@@ -19,7 +19,7 @@ use super::Project;
 use super::data::{self, Data};
 use crate::client::Error;
 use crate::client::job::JobOptions;
-use crate::client::progress::{Notice, Progress, size};
+use crate::client::progress::{Notice, Progress, Question, size};
 use crate::fs::space::Space;
 use crate::model::data::{DATA_MAX, HUB_OFFLINE, HubModel};
 use crate::model::pipeline::overlap;
@@ -166,7 +166,8 @@ fn check_room(all: &[Listed]) -> Result<(), Error> {
 fn confirm(all: &[Listed], max: u64, progress: &dyn Progress) -> Result<(), Error> {
     let (named, bytes) = downloads(all.iter().filter(|it| it.repository.is_public));
     let wish = format!("the project names {}, which is {}", named.join(", "), size(bytes));
-    if bytes <= max || progress.can_ask() && progress.confirm(&format!("{wish}; download it?"))? {
+    let question = Question::required(format!("{wish}; download it?"));
+    if bytes <= max || progress.ask(&question) == Some(true) {
         return Ok(());
     }
     let told = format!("not downloaded: {wish}, more than the limit of {}", size(max));
@@ -182,15 +183,17 @@ fn confirm_quantizations(listed: &Listed, progress: &dyn Progress) -> Result<(),
     let Some(example) = choices.keys().next() else { return Ok(()) };
     let fact = format!("{} has {} models in GGUF files", repository.named(), choices.len());
 
-    if snapshot.missing_bytes == 0 || !progress.can_ask() {
-        let example = ShellCommand::default().arg(repository.address_of(example));
-        progress.message(&format!("{fact}, and the job gets all; for one, write {example}"));
-        return Ok(());
+    let question = format!("{fact}; download all {}?", size(snapshot.missing_bytes));
+    match (snapshot.missing_bytes > 0).then(|| progress.ask(&Question::caution(question))).flatten()
+    {
+        Some(true) => {}
+        Some(false) => return Err(fetch::refusal(repository, "name one of its models", choices)),
+        None => {
+            let example = ShellCommand::default().arg(repository.address_of(example));
+            progress.message(&format!("{fact}, and the job gets all; for one, write {example}"));
+        }
     }
-    if progress.confirm(&format!("{fact}; download all {}?", size(snapshot.missing_bytes)))? {
-        return Ok(());
-    }
-    Err(fetch::refusal(repository, "name one of its models", choices))
+    Ok(())
 }
 
 /// The value that `-e` gives a variable.

@@ -4,11 +4,11 @@
 //! sent.
 
 mod credentials;
+mod key_search;
 
-use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
-
-use crate::fs::kinds::is_hidden;
+pub(in crate::client) use self::credentials::is_secret_variable;
+pub(in crate::client) use self::key_search::KeySearch;
+use crate::fs::kinds::{is_among, is_code, is_hidden, words};
 use crate::model::files::split;
 
 /// Something that stays on the user's machine unless it is asked for.
@@ -64,16 +64,19 @@ impl Secrecy {
         credentials::has_name_of_one(split(path).1, is_folder).then_some(Self::Credentials)
     }
 
-    /// Judges a small file by its text. Blocks.
-    pub(in crate::client) fn of_content(file: &Path) -> Option<Self> {
-        let may_be_text = !crate::fs::kinds::is_binary_data(file.as_os_str().as_bytes());
-        (may_be_text && credentials::are_in(file)).then_some(Self::Credentials)
-    }
-
     pub(in crate::client) const fn reason(self) -> &'static str {
         match self {
             Self::Hidden => "hidden",
             Self::Credentials => "may have a key or a password",
         }
     }
+}
+
+/// Whether the name of a file of the project says that the file has credentials. Source files such
+/// as `auth.py`, and patterns such as `.env.example`, are judged only by their text.
+pub(in crate::client) fn has_name_of_key(path: &[u8]) -> bool {
+    let name = split(path).1;
+    credentials::has_name_of_one(name, false)
+        && !is_code(path)
+        && !words(name).any(|word| is_among(word, "dist example sample template"))
 }

@@ -11,7 +11,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::hashes::{Version, cache, hashed, known, remember};
+use super::cache::Version;
+use super::hashes::{cache, hashed, known, remember};
 use super::rules::OWN;
 use super::scan::{Found, LeftOut, Role, Scan, What, has_more_than, stream_data};
 use crate::client::Error;

@@ -26,6 +26,7 @@ pub(in crate::client) use self::inherited::{Inherited, Patterns};
 pub(in crate::client) use self::left_out::LeftOut;
 pub(super) use self::stream::{has_more_than, stream_data};
 pub(in crate::client) use self::unasked::Unasked;
+use super::outgoing::{KeySearch, Secrecy};
 use super::rules::{Decision, GIT, OWN, Rules};
 use crate::client::Error;
 use crate::content::checkpoint::is_step;
@@ -109,6 +110,11 @@ impl Scan {
         self.found.iter().filter(|found| found.stamp().is_some()).map(|found| &found.path[..])
     }
 
+    /// The same, each with its stamp.
+    pub(in crate::client) fn stamps(&self) -> impl Iterator<Item = (&[u8], &Stamp)> {
+        self.found.iter().filter_map(|found| Some((&found.path[..], found.stamp()?)))
+    }
+
     fn find(&self, path: &[u8]) -> Option<&Found> {
         let position = self.found.binary_search_by(|found| found.path.as_slice().cmp(path));
         self.found.get(position.ok()?)
@@ -124,18 +130,6 @@ impl Scan {
     /// Bytes of all files.
     pub(in crate::client) fn bytes(&self) -> u64 {
         self.found.iter().filter_map(|found| Some(found.stamp()?.size)).sum()
-    }
-
-    /// Adds these files, with their paths in the project, if they are still there.
-    fn add_files(&mut self, files: &[(Vec<u8>, DirEntry)]) -> Result<(), Error> {
-        let found = map_parallel(files, |(), _, (path, entry)| match entry.metadata() {
-            Ok(found) if found.is_file() => Ok(Some(Found::new(path.clone(), &found))),
-            // A sandbox has mounted a device over the file, such as `/dev/null`.
-            Ok(_) => Ok(None),
-            Err(error) => unless_gone(&entry.path(), Err(error)),
-        })?;
-        self.found.extend(found.into_iter().flatten());
-        Ok(())
     }
 
     /// Adds an empty folder for each of these paths, and the folders that it is in.
@@ -213,8 +207,8 @@ struct Search<'a> {
     root: &'a Path,
     is_project: bool,
     follows_git: bool,
-    /// Whether gpuvine has chosen the folder, and not its user.
-    is_inferred: bool,
+    /// Set if gpuvine has chosen the folder, and not its user.
+    keys: Option<KeySearch>,
     /// The places of data in the project.
     data: Vec<PathBuf>,
     earlier: Option<&'a Earlier>,
@@ -235,13 +229,11 @@ struct Folder {
     rules: Rc<Rules>,
     /// Why all that is in it is left out, except for data.
     left_out: Option<&'static str>,
-    /// The number of its entries. Set when it is listed.
-    entries: usize,
 }
 
 impl Folder {
     const fn new(at: PathBuf, rules: Rc<Rules>, left_out: Option<&'static str>) -> Self {
-        Self { at, path: Vec::new(), rules, left_out, entries: 0 }
+        Self { at, path: Vec::new(), rules, left_out }
     }
 }
 
@@ -253,7 +245,8 @@ impl<'a> Search<'a> {
             root,
             is_project: role == Role::Project,
             follows_git,
-            is_inferred: matches!(role, Role::InferredData | Role::InferredPackage),
+            keys: matches!(role, Role::InferredData | Role::InferredPackage)
+                .then(|| KeySearch::of(root)),
             data: data.iter().map(|data| root.join(data)).collect(),
             earlier,
             scan: Scan::default(),
@@ -277,16 +270,42 @@ impl<'a> Search<'a> {
             }
             listed += 1;
             if listed % OPEN_MAX == 0 {
-                self.scan.add_files(&std::mem::take(&mut self.files))?;
+                self.add_files()?;
             }
             if self.scan.found.len() + self.files.len() > ENTRIES_MAX {
                 return Err(too_many(self.root, self.is_project));
             }
         }
 
-        self.scan.add_files(&self.files)?;
+        self.add_files()?;
         self.scan.found.sort_unstable_by(|a, b| a.path.cmp(&b.path));
         Ok(self.scan)
+    }
+
+    /// Looks at the files that were listed, and adds those that are still there.
+    fn add_files(&mut self) -> Result<(), Error> {
+        let (files, keys) = (std::mem::take(&mut self.files), self.keys.as_ref());
+        let found = map_parallel(&files, |(), _, (path, entry)| match entry.metadata() {
+            Ok(found) if found.is_file() => {
+                let has_key = |keys: &KeySearch| keys.finds_in(&entry.path(), &Stamp::from(&found));
+                Ok(Some((Found::new(path.clone(), &found), keys.is_some_and(has_key))))
+            }
+            // A sandbox has mounted a device over the file, such as `/dev/null`.
+            Ok(_) => Ok(None),
+            Err(error) => unless_gone(&entry.path(), Err(error)).map(Option::flatten),
+        })?;
+
+        for (found, (path, entry)) in found.into_iter().zip(&files) {
+            match found {
+                Some((_, true)) => {
+                    self.scan.ignored.remove(path);
+                    let why = Secrecy::Credentials.reason().to_owned();
+                    self.leave_out(path, entry.path(), false, why);
+                }
+                found => self.scan.found.extend(found.map(|(found, _)| found)),
+            }
+        }
+        Ok(())
     }
 
     /// Lists a folder, and adds the rules in it.
@@ -295,7 +314,6 @@ impl<'a> Search<'a> {
         let entries = unless_gone(&folder.at, entries)?.unwrap_or_default();
         let has = |name: &str| entries.iter().any(|entry| entry.file_name() == name);
         let has_git = self.follows_git && has(GIT);
-        folder.entries = entries.len();
         folder.rules = Rules::in_folder(&folder.rules, &folder.at, has(OWN), has_git);
         let inside = folder.at.strip_prefix(self.root).unwrap_or(&folder.at);
         folder.path = inside.as_os_str().as_bytes().to_vec();
@@ -326,7 +344,7 @@ impl<'a> Search<'a> {
                 }
                 // Users compare data with its checksums, and would miss anything.
                 let why = if why.is_empty() && !self.follows_git { "not data" } else { why };
-                self.leave_out(&path, at, kind, why.to_owned());
+                self.leave_out(&path, at, kind.is_dir(), why.to_owned());
                 return Ok(());
             }
             Some(Decision::SendTracked) => rules = rules.only_tracked(),
@@ -343,7 +361,12 @@ impl<'a> Search<'a> {
                 return Ok(());
             }
             let Some(found) = self.follow(&path, &at) else {
-                self.leave_out(&path, at, kind, format!("{LINK_TO}{}", to.to_string_lossy()));
+                self.leave_out(
+                    &path,
+                    at,
+                    kind.is_dir(),
+                    format!("{LINK_TO}{}", to.to_string_lossy()),
+                );
                 return Ok(());
             };
             kind = found.file_type();
@@ -364,7 +387,7 @@ impl<'a> Search<'a> {
         } else if kind.is_file() {
             self.files.push((path, entry));
         } else {
-            self.leave_out(&path, at, kind, "not a file".into());
+            self.leave_out(&path, at, kind.is_dir(), "not a file".into());
         }
         Ok(())
     }
@@ -382,7 +405,7 @@ impl<'a> Search<'a> {
             (_, own @ Decision::LeaveOut(OWN)) | (None, own) => own,
             (Some(why), _) => Decision::LeaveOut(why),
         };
-        if self.is_inferred {
+        if self.keys.is_some() {
             return self.decide_inferred(folder, path, at, kind, decision);
         }
         let Some(earlier) = self.earlier else { return Some(decision) };
@@ -428,11 +451,11 @@ impl<'a> Search<'a> {
         target.metadata().ok().filter(|found| is_allowed && (found.is_dir() || found.is_file()))
     }
 
-    fn leave_out(&mut self, path: &[u8], at: PathBuf, kind: FileType, mut why: String) {
+    fn leave_out(&mut self, path: &[u8], at: PathBuf, is_folder: bool, mut why: String) {
         if why == GIT && below_outside(path).is_some() {
             why.clear();
         }
-        let end = if kind.is_dir() { "/" } else { "" };
+        let end = if is_folder { "/" } else { "" };
         let path = format!("{}{end}", String::from_utf8_lossy(path));
         tracing::debug!(path, reason = why, "left out of the upload");
         self.scan.left_out.push(LeftOut { path, at, why });

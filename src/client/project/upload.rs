@@ -19,10 +19,10 @@ use super::once_ignored::OnceIgnored;
 use super::outgoing::Secrecy;
 use super::{Chosen, LINK_TO, LeftOut, Project, Scan, Sources, is_summary, list_project, unread};
 use crate::api::client::Client;
-use crate::api::{ApiError, Code, SubmitFiles};
+use crate::api::{ApiError, Code, SubmitFiles, messages};
 use crate::client::Error;
 use crate::client::progress::Notice;
-use crate::client::progress::{Progress, size};
+use crate::client::progress::{Progress, Question, size, telling};
 use crate::client::start_files::StartFiles;
 use crate::content::checkpoint::LARGE_FILE;
 use crate::content::{Open, PrivateFolders, Serve, hash};
@@ -112,8 +112,12 @@ impl Upload<'_> {
                 None if self.start.infers_results() => list_project(&project.root, &places, None)?,
                 None => list_project(&project.root, &places, earlier)?,
             };
-            let mut found =
-                listed.complete(&project.root, &places, earlier, self.start.additions())?;
+            let additions = self.start.additions();
+            let complete = || listed.complete(&project.root, &places, earlier, additions);
+            let mut found = match additions.included.is_empty() {
+                true => complete()?,
+                false => self.searching(complete)?,
+            };
             let inherited = self.start.inherited();
             let warning =
                 inherited.and_then(|it| it.add_to(&mut found, (&project.root, &places), earlier));
@@ -191,6 +195,14 @@ impl Upload<'_> {
         self.send_contents(root, manifest, &private, open).await
     }
 
+    /// Does work that may read many files to find keys.
+    fn searching<T>(&self, search: impl FnOnce() -> T) -> T {
+        match self.quiet {
+            true => search(),
+            false => telling(self.progress, "listing and checking the files to send", search),
+        }
+    }
+
     /// Does work that reads the files in a folder.
     async fn reading<T: Send + 'static>(
         &self,
@@ -223,15 +235,17 @@ impl Upload<'_> {
     fn confirm(&self, files: &[(&[u8], u64)]) -> Result<(), Error> {
         let all = size(files.iter().map(|(_, bytes)| bytes).sum());
         let largest = largest(files);
-        let question = format!("{all} to send: {largest}; send them?");
-        if self.progress.can_ask() && self.progress.confirm(&question)? {
+        let question = format!("send {all} with this job, mainly {largest}?");
+        if self.progress.ask(&Question::required(question)) == Some(true) {
             return Ok(());
         }
         let told = Error::usage(format!(
             "not sent: {all} is more than the limit of {}: {largest}",
             size(self.max)
         ));
-        let told = told.hint("leave out what the command does not need: add it to .gpuvineignore");
+        let told = told
+            .hint("if the job resumes from these files, name them with --out")
+            .hint("leave out what the command does not need: add it to .gpuvineignore");
         Err(told.hint(
             "or send it with --upload-max on the command line, for example --upload-max 10GB",
         ))
@@ -244,7 +258,13 @@ impl Upload<'_> {
             return Ok(());
         }
         let message = format!("the latest checkpoint has {}", size(results.bytes));
-        if self.progress.confirm(&format!("{message}; send it?"))? {
+        let tops: BTreeSet<_> = results.files.iter().map(|path| top_name(path)).collect();
+        let question = format!(
+            "send the latest checkpoint in {} ({}), so that the job can resume?",
+            messages::list(tops),
+            size(results.bytes)
+        );
+        if self.progress.ask(&Question::caution(question)) != Some(false) {
             return Ok(());
         }
         Err(Error::usage(format!("not sent: {message}")).hint("to start without it, add --fresh"))
@@ -278,11 +298,9 @@ impl Upload<'_> {
 
     /// Tells the user how many files and bytes were sent, and what not.
     fn tell(&self, project: &Project, manifest: &Manifest, way: &Way, left_out: &[LeftOut]) {
-        if !self.quiet {
-            let receipt = receipt(manifest, way, left_out, |path| self.counts(path).into());
-            receipt.inspect(|receipt| receipt.tell("", self.progress));
-            self.warn(&project.root, left_out);
-        }
+        let receipt = receipt(manifest, way, left_out, |path| self.counts(path).into());
+        receipt.inspect(|receipt| receipt.tell("", self));
+        self.warn(&project.root, left_out);
     }
 }
 
@@ -293,13 +311,23 @@ pub(in crate::client) struct Receipt {
     fact: String,
     /// Whether the daemon had all files already.
     is_unchanged: bool,
+    /// The files that were left out because they may have keys.
+    keys: Vec<String>,
 }
 
 impl Receipt {
     /// Prints the line after `prefix`, unless nothing has changed since the last submission.
-    fn tell(&self, prefix: &str, progress: &dyn Progress) {
-        if progress.note(&format!("{prefix}{}", self.fact)) || !self.is_unchanged {
+    fn tell(&self, prefix: &str, Upload { progress, quiet, .. }: &Upload<'_>) {
+        if !quiet && (progress.note(&format!("{prefix}{}", self.fact)) || !self.is_unchanged) {
             progress.message(&format!("{prefix}{}", self.text));
+        }
+        // A wrong guess would thin out a data set, so the user is told each time.
+        if !self.keys.is_empty() {
+            progress.message(&format!(
+                "{prefix}not sent: {} ({}); to send such a file, name it or its directory with --data",
+                printable(&messages::list(&self.keys)),
+                Secrecy::Credentials.reason()
+            ));
         }
     }
 }
@@ -337,11 +365,11 @@ pub(in crate::client) fn receipt(
         (_, 0) => format!("{verb} {sent} {files}, {}", size(bytes)),
         (_, unchanged) => format!("{verb} {sent} {files}, {} ({unchanged} unchanged)", size(bytes)),
     };
-    let (left, is_all) = LeftOut::measure(left_out);
+    let (mut left, is_all) = LeftOut::measure(left_out);
+    let keys = left.extract_if(.., |(_, entry)| entry.why == Secrecy::Credentials.reason());
+    let keys: Vec<String> = keys.map(|(_, entry)| entry.path.clone()).collect();
     let paths: BTreeSet<_> = left.iter().map(|(_, it)| &it.path).collect();
-    // A wrong guess would thin out a data set, so the user is told each time.
-    let has_guess = left_out.iter().any(|entry| entry.why == Secrecy::Credentials.reason());
-    let (fact, is_unchanged) = (format!("{all} {paths:?}"), sent == 0 && !is_lent && !has_guess);
+    let (fact, is_unchanged) = (format!("{all} {paths:?}"), sent == 0 && !is_lent);
     let name =
         |(_, it): &(u64, &LeftOut)| format!("{} ({})", printable(&it.path), printable(&it.why));
     let (largest, rest) = left.split_at(NAMED.min(left.len()));
@@ -353,7 +381,8 @@ pub(in crate::client) fn receipt(
         names.push(format!("{} more", left.len() - names.len()));
     }
     if names.is_empty() {
-        return (all > 0).then_some(Receipt { text: told, fact, is_unchanged });
+        let is_worth_telling = all > 0 || !keys.is_empty();
+        return is_worth_telling.then_some(Receipt { text: told, fact, is_unchanged, keys });
     }
     let bytes = match left.iter().map(|(bytes, _)| bytes).sum::<u64>() {
         // Links, for example.
@@ -362,7 +391,7 @@ pub(in crate::client) fn receipt(
         bytes => format!("at least {}: ", size(bytes)),
     };
     let text = format!("{told}, left out {bytes}{}", names.join(", "));
-    Some(Receipt { text, fact, is_unchanged })
+    Some(Receipt { text, fact, is_unchanged, keys })
 }
 
 /// Whether a file that is left out may have settings or keys that the command reads. Such files are
@@ -382,14 +411,17 @@ fn changed(why: &str) -> ApiError {
     not_sent(why).hint("if it changes all the time, leave it out: add it to .gpuvineignore")
 }
 
+/// The entry at the top of the project that has a path. A folder ends with a slash.
+fn top_name(path: &[u8]) -> String {
+    let top = path.split_inclusive(|byte| *byte == b'/').next().unwrap_or_default();
+    printable(&String::from_utf8_lossy(top))
+}
+
 /// The largest of these files. Those in the same folder of the project count together.
 fn largest(files: &[(&[u8], u64)]) -> String {
     let mut sizes: BTreeMap<String, u64> = BTreeMap::new();
     for (path, bytes) in files {
-        let mut names = path.splitn(2, |byte| *byte == b'/');
-        let top = String::from_utf8_lossy(names.next().unwrap_or_default()).into_owned();
-        let top = if names.next().is_some() { format!("{top}/") } else { top };
-        *sizes.entry(printable(&top)).or_default() += bytes;
+        *sizes.entry(top_name(path)).or_default() += bytes;
     }
     let mut sizes: Vec<_> = sizes.into_iter().collect();
     sizes.order_by_key(|(_, bytes)| Reverse(*bytes));

@@ -12,6 +12,7 @@ use crate::client::history::Submission;
 use crate::client::inference::{self, Consent, Decision, Depth, Observed, Reason, decide, observe};
 use crate::client::job::{Job, JobOptions};
 use crate::client::pipeline::{self, OtherJobs};
+use crate::client::progress::telling;
 use crate::client::project::{self, Project, Scan, data, hub, image, outside, packages};
 use crate::client::start_files::{Named, StartFiles};
 use crate::clock;
@@ -70,6 +71,7 @@ impl Sender<'_> {
             Box::pin(self.observe_and_decide(&job, &named, &recent)).await?;
         task.names_leftovers = decision.names_leftovers && !self.quiet;
         apply(&mut decision, &mut job.options, &mut named, &mut task)?;
+        task.has_launcher = decision.has_launcher;
         task.adapts_python = decision.adapts_python;
         task.unset_variables = std::mem::take(&mut decision.unset_variables);
         job.details.requirements.torch = decision.torch.map(|torch| torch.build);
@@ -100,7 +102,7 @@ impl Sender<'_> {
         let after = find_awaited(&mut submit, self.client).await?;
         if let Some(submission) = &mut submission {
             recording::note_options(submission, &options, &submit);
-            submission.lacks_packages = decision.lacks_packages();
+            recording::note_decision(submission, &decision);
         }
         let user = (self.client, self.progress, self.quiet);
         let find =
@@ -220,7 +222,7 @@ impl Sender<'_> {
         let options = &job.options;
         let root = named.project.as_ref().map(|project| project.root.as_path());
         let mut consent = Consent::find(options, root)?;
-        let may_ask = !self.quiet && !options.is_explained && self.progress.can_offer();
+        let may_ask = !self.quiet && !options.is_explained && self.progress.can_ask();
         let depth = if consent.is_off || job.is_for_slurm {
             Depth::Project
         } else if options.is_explained || may_ask && !consent.has_answers() {
@@ -229,11 +231,13 @@ impl Sender<'_> {
             Depth::Kinds
         };
 
-        let Observed { mut facts, mut scan } = observe(job, named, depth)?;
+        let read = || observe(job, named, depth);
+        let Observed { mut facts, mut scan } = self.slowly("reading the project", read)?;
         facts.recent.clone_from(recent);
         if facts.runs_code && (may_ask || consent.has_answers() || facts.script.is_some()) {
             facts.old_node = self.old_node().await?;
         }
+        inference::adopt(&mut consent, &facts, options);
         let mut decision = decide(&facts, options, &consent);
 
         let was_asked = may_ask
@@ -243,10 +247,24 @@ impl Sender<'_> {
             decision = decide(&facts, options, &consent);
             scan = None;
         }
-        if !self.quiet && !options.is_explained {
-            inference::tell(&decision, &consent, was_asked, self.progress);
+        let find_keys = || inference::mark_keys(&mut facts, &decision);
+        if !decision.data.is_empty() && self.slowly("checking the files to send", find_keys) {
+            decision = decide(&facts, options, &consent);
+        }
+
+        if !options.is_explained {
+            if !self.quiet {
+                inference::tell(&decision, was_asked, self.progress);
+            }
+            inference::tell_missing(&decision, &consent, self.quiet, self.progress);
+            inference::tell_untracked_keys(&facts.untracked_keys, self.progress);
         }
         Ok((scan, decision))
+    }
+
+    /// Does work that may read many files.
+    fn slowly<T>(&self, what: &str, work: impl FnOnce() -> T) -> T {
+        if self.quiet { work() } else { telling(self.progress, what, work) }
     }
 
     /// Refuses a job that no node fits, before its image is uploaded.
@@ -279,6 +297,8 @@ fn apply(
     named: &mut Named,
     task: &mut TaskOptions,
 ) -> Result<(), Error> {
+    let variables = decision.variables.iter();
+    options.env.extend(variables.map(|(name, value)| format!("{name}={value}").into()));
     let Some(project) = &named.project else { return Ok(()) };
     if let Some(count) = decision.gpus {
         options.gpus = Some(GpuSpec { count, ..GpuSpec::default() });

@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use super::Sender;
 use crate::api::{ExpectedEnd, Submit, SubmitAfter};
 use crate::client::history::{Submission, has_input};
+use crate::client::inference::Decision;
 use crate::client::job::JobOptions;
 use crate::client::project::is_summary;
 use crate::client::project::upload::Sent;
@@ -30,6 +31,15 @@ pub(super) fn note_options(submission: &mut Submission, options: &JobOptions, su
     submission.piped_script.clone_from(&options.piped_script);
     submission.notify = options.notifications.hidden();
     submission.note_variables(options.env.iter());
+}
+
+/// Notes what a job has got of the user's environment, and what it lacks.
+pub(super) fn note_decision(submission: &mut Submission, decision: &Decision) {
+    submission.lacks_packages = decision.lacks_packages();
+    submission.lacks_variables =
+        [&decision.withheld_variables[..], &decision.secret_variables].concat();
+    let passed: Vec<OsString> = decision.variables.iter().map(|(name, _)| name.into()).collect();
+    submission.note_variables(passed.iter());
 }
 
 impl Sender<'_> {

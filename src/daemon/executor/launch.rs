@@ -289,7 +289,8 @@ impl Launcher {
         let nccl_chooses =
             offer.team.is_some() && self.nccl_chooses(&offer, &user, home.as_ref()).await;
         let agreed = self.ask_home(record, &mut offer, nccl_chooses, starting, &executor).await;
-        let (confirmed, team) = agreed.map_err(StartError::Refused)?;
+        let (confirmed, team, warning) = agreed.map_err(StartError::Refused)?;
+        notices.extend(warning);
         let task = record.task;
         gpu_facts.files.take_if(|_| !self.hides_gpus || !self.backend.supervisors.isolates());
         self.note_architectures(&mut offer.command).await;
@@ -319,7 +320,7 @@ impl Launcher {
     }
 
     /// Waits until the home lets the task start, if it has to agree. Then finds the other tasks, if
-    /// the job runs on several nodes.
+    /// the job runs on several nodes, and returns a warning if a firewall is between them.
     async fn ask_home(
         &self,
         record: &LeaseRecord,
@@ -327,9 +328,9 @@ impl Launcher {
         nccl_chooses: bool,
         starting: &Starting,
         executor: &super::Executor,
-    ) -> Result<(Option<Instant>, Option<TeamContext>), Refusal> {
+    ) -> Result<(Option<Instant>, Option<TeamContext>, Option<String>), Refusal> {
         let team = offer.team.take();
-        let Reached { mut addresses, first, interface } = match &team {
+        let Reached { mut addresses, first, interface, blocked } = match &team {
             // Once the home has agreed, the others run.
             Some(_) if preflight::lacks(&offer.command, None, &self.directories).await => {
                 return Err(Refusal::NoDirectory);
@@ -340,18 +341,24 @@ impl Launcher {
             }
             None => Default::default(),
         };
+        let warning = match blocked {
+            Some(team::Blocked { rank, why }) if team::needs_ports(&offer.command) => {
+                return Err(Refusal::CannotReach { rank, why });
+            }
+            blocked => blocked.map(|blocked| blocked.why),
+        };
         if team.as_ref().is_some_and(|team| team.rank == 0) && record.port.is_none() {
             let why = "no port is free for the tasks of the job".to_owned();
             return Err(Refusal::CannotStart { why, elsewhere: true });
         }
-        let Some(limit) = offer.start_limit() else { return Ok((None, None)) };
+        let Some(limit) = offer.start_limit() else { return Ok((None, None, warning)) };
         let known = Rendezvous { port: record.port, addresses: first };
         let (at, agreed) = starting.ask_home(limit, known, team.is_some()).await?;
         if let (Some(first), Some(agreed)) = (addresses.first_mut(), agreed.addresses.first()) {
             *first = *agreed;
         }
         let context = |(team, port)| TeamContext { team, addresses, interface, nccl_chooses, port };
-        Ok((Some(at), team.zip(agreed.port).map(context)))
+        Ok((Some(at), team.zip(agreed.port).map(context), warning))
     }
 
     /// Follows a running task: feeds its input and reports its end.

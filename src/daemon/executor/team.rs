@@ -14,9 +14,10 @@ use if_addrs::IfAddr;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpSocket};
 
-pub(crate) use self::routes::{Reached, reach_all};
+pub(crate) use self::routes::{Blocked, Reached, reach_all};
 use crate::daemon::mesh::reach::socket_address;
 use crate::model::gang::Team;
+use crate::model::gang::names_launcher;
 use crate::model::task::{TaskId, TaskSpec};
 
 /// Below the ports that Linux gives to outgoing connections by default.
@@ -95,6 +96,13 @@ fn outgoing_ports() -> RangeInclusive<u16> {
 pub(crate) fn tries_ports(command: &TaskSpec) -> bool {
     let variable = command.env.iter().rfind(|(name, _)| name == b"GPUVINE_CHECK_PORTS");
     variable.is_none_or(|(_, value)| value != b"0")
+}
+
+/// Whether a task is known to connect to the other nodes. Another task starts despite a firewall.
+pub(crate) fn needs_ports(command: &TaskSpec) -> bool {
+    let options = command.options();
+    let mut words = command.args.iter().map(|word| String::from_utf8_lossy(word));
+    options.has_launcher || options.steps.is_some() || words.any(|word| names_launcher(&word))
 }
 
 /// Whether all nodes of a team have an address in an InfiniBand network of this one. NCCL prefers

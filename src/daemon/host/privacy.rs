@@ -39,6 +39,9 @@ const START_UP_FILES: &str = "\
 /// What the start-up files usually put on `PATH` or run, in the home directory.
 const PROGRAMS: &str = ".cargo/bin .cargo/env .local/bin .local/share/uv/tools .pixi/bin bin";
 
+/// The folders in the home directory whose entries are often moved to a larger disk.
+const WITH_LINKS: &str = ".cache .cache/huggingface .conda .local .local/lib .local/share";
+
 /// Variables of the daemon that name further places with keys.
 const KEY_VARIABLES: [&str; 5] =
     ["DOCKER_CONFIG", "GNUPGHOME", "SSH_AUTH_SOCK", "XAUTHORITY", "XDG_CONFIG_HOME"];
@@ -184,6 +187,12 @@ fn all_but_keys(mut hiding: Hiding, homes: &[PathBuf]) -> Hiding {
 fn only_open_paths(mut hiding: Hiding, homes: &[PathBuf]) -> Hiding {
     hide(&mut hiding, homes.to_vec());
     hide(&mut hiding, expand_list(OUTSIDE_OF_HOME, homes));
+    let is_own =
+        |path: &PathBuf| path.metadata().is_ok_and(|it| it.uid() == Uid::effective().as_raw());
+    let is_elsewhere = |path: &PathBuf| !homes.iter().any(|home| path.starts_with(home));
+    let cache = variable("XDG_CACHE_HOME").filter(is_own).filter(is_elsewhere);
+    hide(&mut hiding, Vec::from_iter(cache));
+    hiding.with_links = [homes.to_vec(), expand_list(WITH_LINKS, homes)].concat();
     hiding.installers = installers_of_user().flat_map(|path| expand(path, homes)).collect();
     let installers = hiding.installers.iter().cloned();
     hiding.open.extend(installers.map(|path| OpenPath { path, is_writable: false }));

@@ -20,6 +20,7 @@ use crate::model::service_call::{Ask, Claim, Intent, Pass};
 use crate::model::signed::Signed;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
+use crate::proxy::local_peer::Account;
 use crate::proxy::pool::{Pool, intent_of};
 use crate::proxy::shield::Shield;
 use crate::proxy::{self, Audience, Guard, Upstream};
@@ -94,7 +95,7 @@ impl Services {
     pub(super) async fn answer_job(&self, task: TaskId, roles: &Roles) {
         let serve = async |number: usize| loop {
             match self.listen(task, roles, number).await {
-                Ok((listener, uid)) => {
+                Ok((listener, account)) => {
                     let pass = &roles.passes[number];
                     let claim = Claim::Job(pass.clone());
                     let upstream = OfJob {
@@ -104,7 +105,7 @@ impl Services {
                         pool: Pool::default(),
                         shield: pass.value().withholds_key.then(Shield::default),
                     };
-                    let guard = Guard::of(Audience::Account(uid));
+                    let guard = Guard::of(Audience::Account(account));
                     proxy::serve(vec![listener], guard, Arc::new(upstream)).await;
                 }
                 Err(error) => tracing::warn!(%task, %error, "cannot listen for --service"),
@@ -114,20 +115,29 @@ impl Services {
         join_all((0..roles.ports.len().min(roles.passes.len())).map(&serve)).await;
     }
 
-    /// Also returns the id of the task's user.
+    /// Also returns the account of the task.
     async fn listen(
         &self,
         task: TaskId,
         roles: &Roles,
         number: usize,
-    ) -> io::Result<(TcpListener, u32)> {
+    ) -> io::Result<(TcpListener, Account)> {
         let files = &self.launcher().files;
-        let work = files.work(task);
-        let uid = files.disk.run(move || Ok(work.symlink_metadata()?.uid())).await?;
+        let (work, of_task) = (files.work(task), files.clone());
+        let find = move || {
+            Ok(Account {
+                user: work.symlink_metadata()?.uid(),
+                supervisor: of_task.supervisor(task),
+            })
+        };
+        let account = files.disk.run(find).await?;
         let Some(bound) = roles.listeners.get(number) else {
-            return Ok((TcpListener::bind((Ipv4Addr::LOCALHOST, roles.ports[number])).await?, uid));
+            return Ok((
+                TcpListener::bind((Ipv4Addr::LOCALHOST, roles.ports[number])).await?,
+                account,
+            ));
         };
         bound.set_nonblocking(true)?;
-        Ok((TcpListener::from_std(bound.try_clone()?)?, uid))
+        Ok((TcpListener::from_std(bound.try_clone()?)?, account))
     }
 }

@@ -65,6 +65,9 @@ pub(crate) struct TaskOptions {
     /// Whether every Python of the task gets `launch.py`, and not only that of its environment.
     #[serde(skip_serializing_if = "cbor::is_default")]
     pub(crate) adapts_python: bool,
+    /// Whether a script of the job starts a launcher that connects its nodes.
+    #[serde(skip_serializing_if = "cbor::is_default")]
+    pub(crate) has_launcher: bool,
     /// Set if gpuvine, and not the user, has set `HF_HUB_OFFLINE`. The node removes that variable
     /// if the Hub would give the task the same commits of these models.
     #[serde(skip_serializing_if = "cbor::is_default")]

@@ -144,7 +144,7 @@ pub(crate) fn stuck(left: &[Pid]) -> String {
 }
 
 /// Whether a process is a supervisor or the fork server.
-fn is_supervisor(pid: u32) -> bool {
+pub(super) fn is_supervisor(pid: u32) -> bool {
     tasks_folder(pid).is_some()
 }
 

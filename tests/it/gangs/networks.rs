@@ -35,6 +35,9 @@ async fn a_blocked_port_is_named_and_the_job_runs_after_the_printed_fix() {
     let node = &mesh.nodes[0];
     let unchecked = ["run", "-N2", "--no-upload", "-e", "GPUVINE_CHECK_PORTS=0", "true"];
     node.output(&unchecked).await.unwrap();
+    let output = node.gpuvine(&["run", "-N2", "--no-upload", "echo"]).output().await.unwrap();
+    let is_warned = text(&output.stderr).contains("cannot connect to port ");
+    assert!(output.status.success() && is_warned, "{output:?}");
 
     let mut run = node.gpuvine(&["run", "-N2", "--no-upload", "python3", "-c", MEET]);
     let mut run = run.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();

@@ -36,7 +36,7 @@ pub(crate) async fn in_terminal(node: &Node, folder: &Path, line: &str, answer: 
     let mut shown = Vec::new();
     let mut answer = Some(answer);
     while screen.read_buf(&mut shown).await.unwrap() > 0 {
-        if let Some(answer) = answer.take_if(|_| text(&shown).contains(QUESTION)) {
+        if let Some(answer) = answer.take_if(|_| text(&shown).to_lowercase().contains("[y/n]")) {
             keys.write_all(answer.as_bytes()).await.unwrap();
         }
     }
@@ -45,7 +45,7 @@ pub(crate) async fn in_terminal(node: &Node, folder: &Path, line: &str, answer: 
 }
 
 #[deadline::test]
-async fn enter_accepts_and_only_a_new_kind_of_addition_asks_again() {
+async fn enter_accepts_and_only_a_new_addition_asks_again() {
     if lacks("script") {
         return;
     }
@@ -55,9 +55,8 @@ async fn enter_accepts_and_only_a_new_kind_of_addition_asks_again() {
 
     let shown = in_terminal(alpha, &root, RUN, "\n").await;
     assert!(shown.contains("data/train.bin (6 B)") && shown.contains("tokens"), "{shown}");
-    fs::write(root.join("data/more.bin"), "").unwrap();
     let shown = in_terminal(alpha, &root, RUN, "n\n").await;
-    assert!(!shown.contains(QUESTION) && shown.contains("data/more.bin"), "{shown}");
+    assert!(!shown.contains(QUESTION), "{shown}");
     assert_eq!(succeeds(alpha, &root, RUN).await.0, "tokens");
     assert_eq!(read(root.join("out/step")), "3\n");
 
@@ -74,7 +73,7 @@ async fn enter_accepts_and_only_a_new_kind_of_addition_asks_again() {
 }
 
 #[deadline::test]
-async fn after_a_no_or_without_an_answer_nothing_is_added_and_the_next_job_does_not_wait() {
+async fn after_a_no_or_without_an_answer_nothing_is_added_and_only_a_no_is_stored() {
     if lacks("script") {
         return;
     }
@@ -83,7 +82,7 @@ async fn after_a_no_or_without_an_answer_nothing_is_added_and_the_next_job_does_
     // The second answer is Ctrl-D.
     for (name, answer) in [("declined", "n\n"), ("unanswered", "\x04")] {
         let root = crate::files::project(&mesh, name, &PROJECT);
-        for asks in [true, false] {
+        for asks in [true, name == "unanswered"] {
             let shown = in_terminal(alpha, &root, RUN, answer).await;
             assert_eq!(
                 (shown.contains(QUESTION), shown.contains("tokens")),

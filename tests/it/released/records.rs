@@ -74,6 +74,14 @@ async fn a_project_of_0_4_goes_on_with_its_answers_its_results_and_its_shared_pa
     assert!(told.contains("your jobs share data/, notes/ on old"), "{told}");
     // A unit test of the index reads the old records.
     assert!(index.metadata().unwrap().len() > index_bytes);
+
+    // The stored yes does not cover a path that no job of 0.4.0 has had.
+    fs::write(project.join("later.csv"), "salary").unwrap();
+    let ignored = fs::read_to_string(project.join(".gitignore")).unwrap();
+    fs::write(project.join(".gitignore"), ignored + "\nlater.csv\n").unwrap();
+    let mut run = node.gpuvine(&["run", "-G0", "sh", "-c", "sh show.sh; cat l*v; true"]);
+    let output = call(run.current_dir(&project), b"").await.unwrap();
+    assert_eq!(text(&output.stdout), "pixels\n", "{}", text(&output.stderr));
     mesh.nodes[0].leave().await.unwrap();
     mesh.stop().await.unwrap();
 }

@@ -1,5 +1,6 @@
 //! A user who types shell scripts in a project.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use super::{call, code, mesh_of_users, program, text};
@@ -36,15 +37,21 @@ impl Desk {
         Self { mesh, folder }
     }
 
-    /// All that a script prints, which has to succeed.
-    pub(crate) async fn run(&self, script: &str) -> String {
+    /// The environment of the user's shell.
+    pub(crate) fn variables(&self) -> Vec<(OsString, OsString)> {
         let laptop = &self.mesh.nodes[1];
         let gpuvine = laptop.gpuvine(&[]);
-        let variables = gpuvine.as_std().get_envs();
+        let of_node = gpuvine.as_std().get_envs();
+        let of_node = of_node.filter_map(|(name, value)| Some((name.into(), value?.into())));
+        let path = format!("{}/links:/usr/bin:/bin", self.mesh.root().display());
+        let own = [("PATH".into(), path.into()), ("GPUVINE_DIR".into(), laptop.dir.clone().into())];
+        of_node.chain(own).collect()
+    }
+
+    /// All that a script prints, which has to succeed.
+    pub(crate) async fn run(&self, script: &str) -> String {
         let mut shell = tokio::process::Command::new("/bin/sh");
-        shell.env_clear().envs(variables.filter_map(|(name, value)| Some((name, value?))));
-        shell.env("PATH", format!("{}/links:/usr/bin:/bin", self.mesh.root().display()));
-        shell.env("GPUVINE_DIR", &laptop.dir).current_dir(&self.folder).kill_on_drop(true);
+        shell.env_clear().envs(self.variables()).current_dir(&self.folder).kill_on_drop(true);
         shell.arg("-ec").arg(format!("exec 2>&1 </dev/null{FUNCTIONS}{script}"));
         let output = call(&mut shell, b"").await.unwrap();
         let printed = text(&output.stdout);

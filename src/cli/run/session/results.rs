@@ -1,16 +1,14 @@
 //! Ends a session with the results of its job.
 
 use super::{Session, interrupted};
-use crate::api::JobStatus;
+use crate::api::{JobStatus, messages};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::pull;
 use crate::client::pipeline::arrival::Returning;
-use crate::client::progress::{Notice, Progress as _};
-use crate::model::time::Duration;
+use crate::client::progress::{Notice, Progress as _, Question};
+use crate::results::account::Kept;
 use crate::results::scope::Scope;
 use crate::results::unnamed::tell_left_files;
-
-const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
 
 impl Session<'_> {
     /// Gets the results of a job that has ended with this exit code, and tells the user.
@@ -60,11 +58,9 @@ impl Session<'_> {
             .into_iter()
             .chain(received.warnings(&job.id))
             .for_each(|line| printer.message(&line));
-        if is_interactive
-            && !received.account.kept.is_empty()
-            && printer.can_offer()
-            && printer.offer("get these files now?", ANSWERED_WITHIN) == Some(true)
-        {
+        let kept = messages::list(received.account.kept.iter().map(Kept::name));
+        let question = Question::offer(format!("download {kept} from the node?"));
+        if is_interactive && !kept.is_empty() && printer.ask(&question) == Some(true) {
             tokio::select! {
                 pulled = Box::pin(pull::offered(&job.id, client, printer)) => {
                     pulled.inspect_err(|failure| printer.error(failure)).ok();

@@ -4,9 +4,11 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use super::Case;
-use crate::client::inference::consent::Addition;
+use crate::client::inference::consent::{Addition, Consent, Item};
 use crate::client::inference::decision::{Action, Decision, Reason};
-use crate::client::inference::facts::{Candidate, Contents, Location, OF_DATA, OF_RESULTS};
+use crate::client::inference::facts::{
+    Candidate, Contents, Location, Mention, OF_DATA, OF_RESULTS,
+};
 use crate::client::progress::size;
 use crate::client::project::Role;
 use crate::client::project::data::Data;
@@ -89,7 +91,12 @@ pub(super) fn decide(case: Case<'_>, decision: &mut Decision) {
         }
 
         let contents = candidate.contents.unwrap_or_default();
+        let answer = candidate.answer(case.consent);
         let fate = match fate_of(candidate, case) {
+            fate @ Fate::LeftOut(_) => fate,
+            _ if answer.is_none() && !candidate.is_worth_a_question(case.consent) => {
+                Fate::LeftOut("git ignores it, and neither the command nor the code names it")
+            }
             Fate::Input if copied.bytes + contents.bytes > bytes_max => {
                 Fate::OverLimit(Limit::Bytes(bytes_max))
             }
@@ -109,7 +116,8 @@ pub(super) fn decide(case: Case<'_>, decision: &mut Decision) {
                 continue;
             }
             Fate::OverLimit(limit) => {
-                let is_over_limit = case.consent.allows(candidate.addition());
+                let is_over_limit =
+                    case.consent.allows(candidate.addition()) && answer != Some(false);
                 let reason = Reason::new(Action::LeaveOut, &candidate.name, limit.explain());
                 decision.note(Reason { is_over_limit, ..reason });
                 continue;
@@ -119,15 +127,22 @@ pub(super) fn decide(case: Case<'_>, decision: &mut Decision) {
             Fate::EarlierResult | Fate::Result => {}
         }
         copied.files += usize::from(fate != Fate::Data) * contents.files;
-        sent.extend(contents.is_folder.then_some((candidate.path.as_path(), fate)));
+        // A path in a folder may have a yes that the folder lacks.
+        let has_all = answer == Some(true) || !has_answer_inside(candidate, case);
+        sent.extend((contents.is_folder && has_all).then_some((candidate.path.as_path(), fate)));
 
-        let (addition, reason) = (candidate.addition(), reason_for(candidate, fate));
-        let is_applied = case.consent.allows(addition);
-        decision.note(reason.with_size(candidate.contents.as_ref()).needing(addition, is_applied));
-        if is_applied {
+        let reason = reason_for(candidate, fate).with_size(candidate.contents.as_ref());
+        decision.note(reason.needing_own(candidate.addition(), candidate.item(), answer));
+        if answer == Some(true) {
             apply(candidate, fate, case, decision);
         }
     }
+}
+
+fn has_answer_inside(folder: &Candidate, case: Case<'_>) -> bool {
+    let mut inside = case.facts.candidates.iter().filter(|it| it.path.starts_with(&folder.path));
+    folder.contents.is_some_and(|contents| contents.is_folder)
+        && inside.any(|candidate| candidate.answer(case.consent) == Some(true))
 }
 
 fn fate_of(candidate: &Candidate, case: Case<'_>) -> Fate {
@@ -145,7 +160,9 @@ fn fate_of(candidate: &Candidate, case: Case<'_>) -> Fate {
 
 fn fate_of_ignored(candidate: &Candidate, contents: &Contents, case: Case<'_>) -> Fate {
     let path = candidate.name.trim_end_matches('/').as_bytes();
-    let is_known = candidate.option.is_some() || candidate.is_downloaded;
+    let is_known = candidate.option.is_some()
+        || candidate.is_downloaded
+        || candidate.mention == Mention::Clear;
     if contents.is_built || !is_known && !contents.is_folder && is_code(path) {
         return Fate::LeftOut("git ignores it, and it is code or the output of a build");
     }
@@ -192,7 +209,11 @@ fn fate_of_outside(candidate: &Candidate, case: Case<'_>) -> Fate {
             && (candidate.seems_result() || !contents.is_large() && !candidate.seems_input())
     });
     let has_place = literal(&candidate.name) == candidate.name && case.facts.old_node.is_none();
-    let may_come_back = case.offers_results() && has_place && !candidate.is_for_programs;
+    // Only in the command can a node replace the path of a single file.
+    let is_file_of_code = candidate.mention == Mention::Clear
+        && candidate.contents.is_some_and(|contents| !contents.is_folder);
+    let may_come_back =
+        case.offers_results() && has_place && !candidate.is_for_programs && !is_file_of_code;
 
     if (is_output || may_be_written) && may_come_back {
         Fate::Result
@@ -213,6 +234,28 @@ impl Candidate {
             Location::Ignored => Addition::IgnoredFiles,
             _ => Addition::OutsidePaths,
         }
+    }
+
+    /// A link may lead somewhere else later, so its target is what the user agrees to.
+    fn item(&self) -> Item {
+        let path = if let Location::Linked(target) = &self.location { target } else { &self.path };
+        Item::Path(path.display().to_string())
+    }
+
+    /// The yes for a kind of addition covers only paths that have nothing of the user's.
+    fn answer(&self, consent: &Consent) -> Option<bool> {
+        let has_own_files = self.contents.is_some_and(|contents| contents.has_own_files);
+        let of_kind = consent.answer(self.addition()).filter(|is_yes| !(*is_yes && has_own_files));
+        consent.answer_for(&self.item()).or(of_kind)
+    }
+
+    fn is_worth_a_question(&self, consent: &Consent) -> bool {
+        let place = Item::Path(self.path.display().to_string());
+        consent.takes_guesses()
+            || self.option.is_some()
+            || self.mention != Mention::None
+            || self.is_downloaded
+            || consent.answer_for(&place) == Some(true)
     }
 
     fn option_has(&self, list: &str) -> bool {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::client::inference::facts::{
-    Candidate, Contents, Environment, ListKind, Listed, Location, Package,
+    Candidate, Contents, Environment, ListKind, Listed, Location, Mention, Package,
 };
 use crate::client::inference::requirement::Requirement;
 use crate::client::project::outgoing::Secrecy;
@@ -41,7 +41,7 @@ fn folder(name: &str, option: Option<&str>, bytes: u64) -> Candidate {
         Contents { is_folder: true, files: 1, bytes, has_data: true, ..Contents::default() };
     Candidate {
         name: name.into(),
-        path: PathBuf::from("/lab/project").join(name),
+        path: PathBuf::from("/lab/project").join(name.trim_end_matches('/')),
         location: if name.starts_with('/') { Location::Outside } else { Location::Ignored },
         option: option.map(String::from),
         contents: Some(contents),
@@ -114,6 +114,32 @@ fn a_launcher_has_the_number_of_gpus() {
     ] {
         assert_eq!(with_yes(&facts(command)).gpus, expected, "{command}");
     }
+}
+
+#[test]
+fn a_yes_covers_its_path_and_what_only_jobs_have_written() {
+    let own = |name, mention| {
+        let candidate = folder(name, None, 6);
+        let contents = candidate.contents.map(|it| Contents { has_own_files: true, ..it });
+        Candidate { contents, mention, ..candidate }
+    };
+    let candidates = vec![
+        own("data/", Mention::None),
+        own("labels/", Mention::Vague),
+        own("notes/", Mention::None),
+        Candidate { is_downloaded: true, ..folder("runs/", None, 6) },
+    ];
+    let consent = Consent {
+        accepted: BTreeSet::from([Addition::IgnoredFiles]),
+        paths: Some([("/lab/project/data".to_owned(), true)].into()),
+        ..Consent::default()
+    };
+    let facts = Facts { candidates, ..facts("python train.py") };
+    let decision = decide(&facts, &JobOptions::default(), &consent);
+
+    assert_eq!(decision.files.included, ["data", "runs"].map(PathBuf::from).into());
+    let offered = decision.reasons.iter().filter(|it| !it.is_applied && !it.items.is_empty());
+    assert_eq!(Vec::from_iter(offered.flat_map(|reason| &reason.names)), ["labels/"]);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use super::code::{Code, Language};
 use super::slurm;
 use crate::client::inference::facts::{Assumptions, DeviceChoice};
 use crate::client::job::Job;
+use crate::model::gang::names_launcher;
 
 const VISIBLE: &str = "CUDA_VISIBLE_DEVICES";
 
@@ -14,6 +15,11 @@ const CHOOSING_PROGRAMS: [&str; 3] = ["accelerate", "deepspeed", "vllm"];
 /// Programs that give each process its rank.
 const LAUNCHERS: [&str; 5] =
     ["accelerate", "deepspeed", "torch.distributed.launch", "torch.distributed.run", "torchrun"];
+
+/// Whether [`read`] or the search for environments may find something in a file.
+pub(super) fn may_assume(code: &Code) -> bool {
+    code.language == Language::Shell || code.text.contains(VISIBLE) || code.text.contains("SLURM_")
+}
 
 pub(super) fn read(code: &[Code], job: &Job) -> Assumptions {
     let scripts = || code.iter().filter(|code| code.language == Language::Shell);
@@ -33,6 +39,8 @@ pub(super) fn read(code: &[Code], job: &Job) -> Assumptions {
         chooses_devices: starts(&CHOOSING_PROGRAMS)
             || code.iter().any(|code| code.text.contains(VISIBLE)),
         outside_environments: Vec::new(),
+        has_launcher: options.has_several_nodes()
+            && scripts().any(|script| script.lines().any(|(_, line)| names_launcher(line))),
     }
 }
 

@@ -1,5 +1,5 @@
 //! Finds and measures the paths that a job would not get by itself: those that git ignores, and
-//! those outside of the project that its command names.
+//! those outside of the project that its command or its code names.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs;
@@ -7,9 +7,13 @@ use std::io::Read as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use super::code::is_program;
+use super::mentions::Mentions;
 use super::{Depth, ends_with_shell};
-use crate::client::inference::facts::{Candidate, Contents, Location, OF_DATA, OF_RESULTS};
-use crate::client::project::outgoing::Secrecy;
+use crate::client::inference::facts::{
+    Candidate, Contents, Location, Mention, OF_DATA, OF_RESULTS, Variable,
+};
+use crate::client::project::outgoing::{KeySearch, Secrecy};
 use crate::client::project::outside::place_for;
 use crate::client::project::{LINK_TO, Project, Scan, shared_folders};
 use crate::client::start_files::Named;
@@ -24,8 +28,13 @@ use crate::model::results::literal;
 const COUNTED_FOR_KIND: usize = 2_500;
 const COUNTED_FOR_SIZE: usize = 200_000;
 
-/// So many single files are read to find keys. The scan reads all that are sent.
+/// So many single files up to this size are read to find keys, so that no question offers a key.
+/// All other files are read when they are sent.
 const READ_MAX: usize = 50;
+const READ_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
+/// The usual folders of a home directory.
+const OF_HOMES: &str = "desktop documents downloads library mail movies music pictures videos";
 
 /// Cargo and other tools put this file into the folders that they can fill again.
 const CACHE_TAG: &str = "CACHEDIR.TAG";
@@ -43,31 +52,51 @@ pub(super) struct Search<'a> {
     pub(super) project: &'a Project,
     pub(super) named: &'a Named,
     pub(super) scan: &'a Scan,
+    pub(super) mentions: &'a Mentions,
+    /// Whether the job builds its programs itself.
+    pub(super) builds: bool,
+    pub(super) keys: &'a KeySearch,
     /// The paths of the results that jobs have brought.
     pub(super) written: BTreeSet<&'a [u8]>,
     pub(super) depth: Depth,
 }
 
-/// A word of the command that may be a path.
+/// A word of the command or of the code that may be a path.
+#[derive(Default)]
 struct NamedPath {
     spelling: String,
     /// The option before it, such as `--data-dir`. Empty if there is none.
     option: String,
     /// Whether it is in a line for a shell, which may only keep scratch files there.
     is_in_shell: bool,
+    is_in_code: bool,
 }
 
 impl Search<'_> {
-    /// The `command` begins with so many `variables`, which the program follows. A folder comes
+    /// The `command` begins with so many `assignments`, which the program follows. A folder comes
     /// before what is in it.
-    pub(super) fn candidates(&self, command: &[String], variables: usize) -> Vec<Candidate> {
-        let mut named = self.named_paths(command, variables);
+    pub(super) fn candidates(
+        &self,
+        command: &[String],
+        assignments: usize,
+        exported: &[Variable],
+    ) -> Vec<Candidate> {
+        let values =
+            exported.iter().filter_map(|it| Some(format!("{}={}", it.name, it.value.as_ref()?)));
+        let values: Vec<String> = values.filter(|word| !word.starts_with("PYTHONPATH=")).collect();
+        let command = [&values, command].concat();
+        let mut named = self.named_paths(&command, values.len() + assignments);
+        self.add_paths_of_code(&command, &mut named);
         let samples: Vec<_> =
             named.keys().filter_map(|table| self.folder_of_samples(table)).collect();
         for folder in samples {
             let spelling = folder.display().to_string();
             let option = "data".into();
-            named.entry(folder).or_insert(NamedPath { spelling, option, is_in_shell: false });
+            named.entry(folder).or_insert_with(|| NamedPath {
+                spelling,
+                option,
+                ..NamedPath::default()
+            });
         }
 
         let mut paths = BTreeSet::new();
@@ -95,7 +124,8 @@ impl Search<'_> {
         candidates
     }
 
-    fn named_paths(&self, command: &[String], variables: usize) -> BTreeMap<PathBuf, NamedPath> {
+    /// `program` is the position of the word that the command runs.
+    fn named_paths(&self, command: &[String], program: usize) -> BTreeMap<PathBuf, NamedPath> {
         let start = self.project.root.join(&self.project.folder);
         let home = std::env::home_dir();
         let mut paths = BTreeMap::new();
@@ -108,7 +138,7 @@ impl Search<'_> {
                 _ => (before.map_or("", String::as_str), word.as_str()),
             };
             let spelling = literal(value).trim_end_matches('/');
-            if position == variables || spelling.is_empty() || spelling.contains(['\n', ':']) {
+            if spelling.is_empty() || spelling.contains(['\n', ':']) {
                 continue;
             }
 
@@ -116,12 +146,59 @@ impl Search<'_> {
                 (Some(inside), Some(home)) => home.join(inside),
                 _ => start.join(spelling),
             };
+            let path = normalized(&path);
             let is_in_shell = (2..position + 1).any(|end| ends_with_shell(&command[..end]));
-            let named =
-                NamedPath { spelling: spelling.to_owned(), option: option.to_owned(), is_in_shell };
-            paths.entry(normalized(&path)).or_insert(named);
+            let is_own_program = spelling.contains('/') && self.is_own_program(&path);
+            if position == program && !is_own_program || is_own_program && self.builds {
+                continue;
+            }
+            let (spelling, option) = (spelling.to_owned(), option.to_owned());
+            paths.entry(path).or_insert(NamedPath {
+                spelling,
+                option,
+                is_in_shell,
+                is_in_code: false,
+            });
         }
         paths
+    }
+
+    /// Adds the programs that scripts run, and the outside paths that the code has, unless the
+    /// command gives their settings other values.
+    fn add_paths_of_code(&self, command: &[String], named: &mut BTreeMap<PathBuf, NamedPath>) {
+        let setting = |word: &str| {
+            let name = word.split('=').next().unwrap_or_default().trim_start_matches(['-', '+']);
+            name.rsplit('.').next().unwrap_or_default().replace('-', "_")
+        };
+        let options = command.iter().filter(|word| word.starts_with("--") || word.contains('='));
+        let typed: BTreeSet<String> = options.map(|word| setting(word)).collect();
+
+        let start = self.project.root.join(&self.project.folder);
+        for (spelling, option) in &self.mentions.paths {
+            let path = normalized(&start.join(spelling));
+            let is_meant = if path.starts_with(&self.project.root) {
+                self.is_own_program(&path) && !self.builds
+            } else {
+                // A cloned project may name any folder of its user.
+                let name = path.file_name().unwrap_or_default().as_bytes();
+                let is_neighbour = spelling.starts_with("../") && !is_among(name, OF_HOMES);
+                path.canonicalize().is_ok_and(|real| is_neighbour || !is_personal(&real))
+                    && (option.is_empty() || !typed.contains(&setting(option)))
+            };
+            if is_meant {
+                let (spelling, option) = (spelling.clone(), option.clone());
+                let of_code = NamedPath { spelling, option, is_in_shell: false, is_in_code: true };
+                named.entry(path).or_insert(of_code);
+            }
+        }
+    }
+
+    /// Whether a path is a program of the project, and not one of an environment in the project.
+    fn is_own_program(&self, path: &Path) -> bool {
+        let is_in_environment = path.ancestors().nth(2).is_some_and(|prefix| {
+            prefix.join("pyvenv.cfg").exists() || prefix.join("conda-meta").exists()
+        });
+        path.starts_with(&self.project.root) && is_program(path) && !is_in_environment
     }
 
     /// The folder with the samples that a table outside of the project lists by their whole paths.
@@ -194,8 +271,9 @@ impl Search<'_> {
         if let Location::Linked(_) | Location::Outside = location {
             secrecy = secrecy.or_else(|| secrecy_of(real.as_deref()?, is_folder));
         }
-        if !is_folder && (may_read || location != Location::Ignored) {
-            secrecy = secrecy.or_else(|| Secrecy::of_content(path));
+        let is_small = path.metadata().is_ok_and(|found| found.len() <= READ_BYTES_MAX);
+        if secrecy.is_none() && may_read && is_small && self.keys.finds_at(path) {
+            secrecy = Some(Secrecy::Credentials);
         }
 
         let is_built = is_built(bytes) || is_folder && path.join(CACHE_TAG).exists();
@@ -216,6 +294,11 @@ impl Search<'_> {
             ),
             None => named?.spelling.clone(),
         };
+        let mention = match named {
+            Some(named) if named.is_in_code => Mention::Clear,
+            _ if inside.is_some() => self.mentions.of(&name),
+            _ => Mention::None,
+        };
         let folder = [bytes, b"/"].concat();
         let mut later = self.written.range(folder.as_slice()..);
         Some(Candidate {
@@ -223,6 +306,7 @@ impl Search<'_> {
             path: path.to_owned(),
             location,
             option: named.map(|named| named.option.clone()),
+            mention,
             contents,
             secrecy,
             is_for_programs,
@@ -269,8 +353,18 @@ impl Search<'_> {
     fn measure(&self, path: &Path) -> Option<Contents> {
         let found = path.metadata().ok().filter(|found| found.is_dir() || found.is_file())?;
         let mut contents = Contents { is_folder: found.is_dir(), ..Contents::default() };
+        let place =
+            path.strip_prefix(&self.project.root).map_or_else(|_| place_for(path), Path::to_owned);
+        let is_written = |file: &Path| {
+            let inside = place.iter().chain(file.strip_prefix(path).unwrap_or(file));
+            self.written.contains(PathBuf::from_iter(inside).as_os_str().as_bytes())
+        };
+        let add_file = |contents: &mut Contents, file: &Path, bytes: u64| {
+            contents.has_own_files = contents.has_own_files || bytes > 0 && !is_written(file);
+            contents.add_file(file, bytes);
+        };
         if found.is_file() {
-            contents.add_file(path, found.len());
+            add_file(&mut contents, path, found.len());
             return Some(contents);
         }
 
@@ -279,15 +373,15 @@ impl Search<'_> {
         while let Some(folder) = folders.pop_front() {
             for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
                 let Some(less) = room.checked_sub(1) else {
-                    return Some(Contents { is_cut: true, ..contents });
+                    return Some(Contents { is_cut: true, has_own_files: true, ..contents });
                 };
                 room = less;
                 let path = entry.path();
                 match entry.metadata() {
                     _ if entry.file_name().as_bytes().starts_with(b".") => {}
                     Ok(found) if found.is_dir() => folders.push_back(path),
-                    Ok(found) if found.is_file() => contents.add_file(&path, found.len()),
-                    _ => contents.add_file(&path, path.metadata().map_or(0, |target| target.len())),
+                    Ok(found) if found.is_file() => add_file(&mut contents, &path, found.len()),
+                    _ => add_file(&mut contents, &path, path.metadata().map_or(0, |it| it.len())),
                 }
             }
         }

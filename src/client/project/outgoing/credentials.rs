@@ -1,33 +1,73 @@
-//! Recognizes files that probably have a key, a token or a password.
+//! Recognizes files and variables that probably have a key, a token or a password.
 
 use std::fs::File;
-use std::io::Read as _;
+use std::io::{BufRead as _, BufReader, Read as _};
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
+use std::sync::LazyLock;
+
+use aho_corasick::{AhoCorasick, AhoCorasickKind};
 
 use crate::fs::kinds::{extension, is_among, is_binary_data, words};
 
-/// Larger files are data, and are not read.
-const READ_MAX: u64 = 64 * 1024;
+/// A file is searched in parts of this size, each with the rest of its last line.
+const PART: u64 = 256 * 1024;
+
+/// A larger file is searched only if it is text, and is a data set if it has one of these formats.
+const SMALL_MAX: u64 = 64 * 1024;
+const OF_DATA_SETS: &str = "csv json jsonl ndjson tsv txt xml";
+
+/// In these languages, a value without quotes is the name of a variable.
+const OF_PROGRAMS: &str = "c cc cpp cu go h java jl js lua py r rs ts";
 
 const FOLDERS: &str = "certs credentials creds keys private secret secrets";
 const ENDINGS: &str = "asc env gpg jks kdbx key keystore ovpn p12 pem pfx ppk tfstate tfvars";
 const WORDS: &str = "accesskeys apikey auth cookies credential credentials creds dsa ecdsa env \
-    kaggle key keys kubeconfig netrc passwd password passwords rsa secret secrets token";
+    htpasswd kaggle key keys kubeconfig netrc passwd password passwords pgpass rsa secret secrets \
+    token";
 
 /// The last words in the name of a setting that has a secret.
-const SETTINGS: &str = "apikey passwd password secret";
+const SETTINGS: &str = "accesskey apikey authtoken passphrase passwd password secret secretkey";
 
-/// What makes a setting that ends with `key` or `token` a secret. An `eos_token` is none.
-const OWNERS: &str = "access anthropic api auth bearer bot github hf hub license openai private \
-    refresh secret session wandb";
+/// The last words that mean a secret after one of the [`OWNERS`]. An `eos_token` is none.
+const OWNED: &str = "key pass pwd token";
+const OWNERS: &str = "access account admin anthropic api app auth aws azure bearer bot client \
+    comet consumer db discord encryption github gitlab hf hub huggingface kaggle license mail \
+    master mysql neptune oauth openai private redis refresh secret service session signing slack smtp \
+    subscription telegram wandb";
 
 /// How the tokens of well-known services begin.
-const TOKEN_STARTS: [&str; 8] =
-    ["AIza", "AKIA", "ghp_", "github_pat_", "glpat-", "hf_", "sk-", "xoxb-"];
-const TOKEN_MIN: usize = 20;
+const TOKEN_STARTS: &str = "AIza AKIA dop_v1_ eyJhbGci ghp_ gho_ ghs_ github_pat_ glpat- gsk_ hf_ \
+    npm_ pypi-AgE r8_ sk- sk_live_ wandb_v1_ xapp- xoxb- xoxp-";
+
+/// Texts that only keys and secret addresses have.
+const SURE_SIGNS: [&str; 6] = [
+    "AGE-SECRET-KEY-1",
+    "PRIVATE KEY BLOCK-----",
+    "PRIVATE KEY-----",
+    "PuTTY-User-Key-File-",
+    "discord.com/api/webhooks/",
+    "hooks.slack.com/services/T",
+];
+
+/// Parts of the names of secret settings, and of secret variables.
+const IN_SETTINGS: [&str; 5] = ["key", "pass", "pwd", "secret", "token"];
+const IN_VARIABLES: &str = "apikey bearer credential passc passp passw secret token webhook";
+const WORDS_OF_VARIABLES: &str = "auth cookie creds dsn jwt key keys pass pat private pw pwd salt";
 
 /// A word of this length is probably random.
 const RANDOM_MIN: usize = 16;
+
+/// No name, and no start of a value, is longer.
+const WORD_MAX: usize = 200;
+
+/// Finds the places that are worth a closer look.
+static SIGNS: LazyLock<Option<AhoCorasick>> = LazyLock::new(|| {
+    let signs = TOKEN_STARTS.split(' ').chain(SURE_SIGNS).chain(IN_SETTINGS);
+    let mut builder = AhoCorasick::builder();
+    builder.ascii_case_insensitive(true).kind(Some(AhoCorasickKind::DFA));
+    builder.build(signs.chain(["://", "bearer "])).ok()
+});
 
 pub(super) fn has_name_of_one(name: &[u8], is_folder: bool) -> bool {
     if is_folder {
@@ -39,90 +79,221 @@ pub(super) fn has_name_of_one(name: &[u8], is_folder: bool) -> bool {
         || (is_archive || !is_binary_data(name)) && words(name).any(|word| is_among(word, WORDS))
 }
 
+/// Judges an environment variable by its name and by its value.
+pub(in crate::client) fn is_secret_variable(name: &str, value: &str) -> bool {
+    let plain = name.to_lowercase().replace("tokeniz", "").replace("tokens", "");
+    let has_its_name = IN_VARIABLES.split(' ').any(|part| plain.contains(part))
+        || words(name.as_bytes()).any(|word| is_among(word, WORDS_OF_VARIABLES));
+    let is_switch = value.is_empty() || is_among(value.as_bytes(), "0 1 false no off on true yes");
+    let mut parts = value.as_bytes().split(|byte| !byte.is_ascii_alphanumeric());
+    has_its_name && !is_switch
+        || Search::default().finds_in(value.as_bytes())
+        || parts.any(|part| part.len() > RANDOM_MIN + 4 && has_digit_and_letter(part))
+}
+
 /// Blocks.
 pub(super) fn are_in(path: &Path) -> bool {
-    if !path.metadata().is_ok_and(|found| found.is_file() && found.len() <= READ_MAX) {
+    let Some(size) = path.metadata().ok().filter(std::fs::Metadata::is_file).map(|it| it.len())
+    else {
+        return false;
+    };
+    let Ok(mut file) = File::open(path).map(BufReader::new) else { return false };
+    let format = extension(path.as_os_str().as_bytes());
+    if size > SMALL_MAX && !file.fill_buf().is_ok_and(is_text) {
         return false;
     }
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(READ_MAX).read_to_end(&mut bytes));
-    // PowerShell writes UTF-16.
-    bytes.retain(|byte| *byte != 0);
-    read.is_ok() && are_in_text(&String::from_utf8_lossy(&bytes))
-}
 
-fn are_in_text(text: &str) -> bool {
-    let mut words = text.split(|letter| !is_part_of_word(letter));
-    // A key of Weights & Biases has 40 hexadecimal digits.
-    let is_bare_key =
-        text.trim().len() == 40 && text.trim().bytes().all(|byte| byte.is_ascii_hexdigit());
-
-    let settings = || {
-        let signs = text.match_indices([':', '=']);
-        signs.map(|(at, _)| Setting::around(&text[..at], &text[at + 1..]))
+    let mut search = Search {
+        is_data_set: size > SMALL_MAX && is_among(format, OF_DATA_SETS),
+        needs_quotes: is_among(format, OF_PROGRAMS),
+        plain_keys: 0,
     };
+    let mut part = Vec::new();
+    while file.by_ref().take(PART).read_to_end(&mut part).is_ok_and(|len| len > 0) {
+        let _ = file.by_ref().take(PART).read_until(b'\n', &mut part);
+        // PowerShell writes UTF-16.
+        if part.contains(&0) {
+            part.retain(|byte| !matches!(byte, 0 | 0xfe | 0xff));
+        }
+        if search.finds_in(&part) || size <= SMALL_MAX && is_bare_key(part.trim_ascii()) {
+            return true;
+        }
+        part.clear();
+    }
     // Each record of a data set may have a `token`.
-    let has_one_key = (1..=2).contains(&settings().filter(Setting::is_plain_key).count());
-
-    is_bare_key
-        || has_one_key
-        || text.contains("PRIVATE KEY-----")
-        || words.any(is_token)
-        || text.split("://").skip(1).any(has_password)
-        || settings().any(|setting| setting.is_secret())
+    (1..=2).contains(&search.plain_keys)
 }
 
-fn is_part_of_word(letter: char) -> bool {
-    letter.is_ascii_alphanumeric() || letter == '_' || letter == '-'
+fn is_text(start: &[u8]) -> bool {
+    start.starts_with(b"\xff\xfe") || !start.contains(&0)
 }
 
-/// A setting such as `hf_trust_remote_code` has only lower-case letters.
-fn is_token(word: &str) -> bool {
-    let mut rests = TOKEN_STARTS.iter().filter_map(|start| word.strip_prefix(start));
-    let is_random = |rest: &str| rest.split(['_', '-']).any(|part| part.len() >= RANDOM_MIN);
-    word.len() >= TOKEN_MIN && rests.any(is_random)
+/// A key of Weights & Biases has 40 hexadecimal digits.
+fn is_bare_key(text: &[u8]) -> bool {
+    text.len() == 40 && text.iter().all(u8::is_ascii_hexdigit)
 }
 
-/// Whether the part of a URL after `://` begins with `USER:PASSWORD@`.
-fn has_password(rest: &str) -> bool {
-    let host = rest.split(['/', ' ', '\n', '"', '\'']).next().unwrap_or_default();
-    host.split_once('@').is_some_and(|(login, _)| login.contains(':'))
+/// The search through one file.
+#[derive(Default)]
+struct Search {
+    /// A collection of texts has sentences such as `password: unknown`.
+    is_data_set: bool,
+    needs_quotes: bool,
+    /// How many settings with the plain name `key` or `token` have a random value.
+    plain_keys: usize,
 }
 
-/// A name and the first word of its value.
-struct Setting<'a> {
-    name: &'a [u8],
-    value: &'a [u8],
-}
-
-impl<'a> Setting<'a> {
-    /// `before` and `after` are the texts around a `:` or a `=`.
-    fn around(before: &'a str, after: &'a str) -> Self {
-        const PADDING: [char; 4] = [' ', '\t', '"', '\''];
-        let is_end = |letter| !is_part_of_word(letter);
-        let name = before.trim_end_matches(PADDING).rsplit(is_end).next().unwrap_or_default();
-        let value = after.trim_start_matches(PADDING).split(is_end).next().unwrap_or_default();
-        Self { name: name.as_bytes(), value: value.as_bytes() }
+impl Search {
+    fn finds_in(&mut self, text: &[u8]) -> bool {
+        let signs = SIGNS.iter().flat_map(|signs| signs.find_overlapping_iter(text));
+        for found in signs {
+            let (before, rest) = text.split_at(found.start());
+            let before = &before[before.len().saturating_sub(WORD_MAX)..];
+            let rest = &rest[..rest.len().min(WORD_MAX)];
+            let (sign, after) = rest.split_at(found.len());
+            let is_secret = match sign {
+                b"://" => password_in_address(after).is_some_and(|value| self.is_value(value, 1)),
+                b"Bearer " => is_random(word_at(after)),
+                _ if IN_SETTINGS.iter().any(|part| sign.eq_ignore_ascii_case(part.as_bytes())) => {
+                    self.has_setting(before, rest)
+                }
+                _ => {
+                    SURE_SIGNS.iter().any(|sure| sign == sure.as_bytes())
+                        || self.is_token(before, rest)
+                }
+            };
+            if is_secret {
+                return true;
+            }
+        }
+        false
     }
 
-    fn is_plain_key(&self) -> bool {
-        is_among(self.name, "key token") && self.value.len() >= RANDOM_MIN
+    /// A setting such as `hf_trust_remote_code` has only short words.
+    fn is_token(&self, before: &[u8], rest: &[u8]) -> bool {
+        let word = word_at(rest);
+        let mut ends = TOKEN_STARTS.split(' ').filter_map(|it| word.strip_prefix(it.as_bytes()));
+        let is_secret_part = |part: &[u8]| {
+            part.len() >= RANDOM_MIN
+                && !(self.is_data_set && part.iter().all(u8::is_ascii_lowercase))
+        };
+        // JSON writes the end of the line before a word as `\n`.
+        (word_before(before).is_empty() || before.ends_with(b"\\n"))
+            && ends.any(|end| end.split(|byte| b"_-".contains(byte)).any(is_secret_part))
     }
 
-    fn is_secret(&self) -> bool {
-        let mut names = words(self.name).rev();
-        let has_its_name = names.next().is_some_and(|last| {
-            is_among(last, SETTINGS)
-                || is_among(last, "key token")
-                    && names.next().is_some_and(|owner| is_among(owner, OWNERS))
-        });
-        has_its_name && self.value.len() >= 4 && !is_among(self.value, "false none null true")
+    /// Judges the setting whose name begins with the end of `before`, and goes on with `rest`.
+    fn has_setting(&mut self, before: &[u8], rest: &[u8]) -> bool {
+        let is_padding = |byte: &u8| b" \t\"'\\]".contains(byte);
+        let (end, after) = rest.split_at(word_at(rest).len());
+        let after = &after[after.iter().take_while(|byte| is_padding(byte)).count()..];
+        let [b':' | b'=', after @ ..] = after else { return false };
+        let (padding, after) = after.split_at(after.iter().take_while(|it| is_padding(it)).count());
+        let is_end = |byte: &u8| byte.is_ascii_whitespace() || b"\"',;\\".contains(byte);
+        let value = after.split(is_end).next().unwrap_or_default();
+        if self.needs_quotes && !padding.iter().any(|byte| b"\"'".contains(byte)) {
+            return false;
+        }
+
+        let name = [word_before(before), end].concat();
+        let names: Vec<&[u8]> = words(&name).flat_map(split_camel_case).collect();
+        match names[..] {
+            [.., last] if is_among(last, SETTINGS) => self.is_value(value, 4),
+            [.., owner, last] if is_among(last, OWNED) && is_among(owner, OWNERS) => {
+                self.is_value(value, 4)
+            }
+            [only] if is_among(only, "key token") && word_at(value).len() >= RANDOM_MIN => {
+                self.plain_keys += 1;
+                false
+            }
+            _ => false,
+        }
     }
+
+    /// Whether the value of a secret setting is more than a placeholder.
+    fn is_value(&self, value: &[u8], len_min: usize) -> bool {
+        value.len() >= len_min
+            && !b"$%*([{<=".contains(&value[0])
+            && !value.contains(&b'(')
+            && !is_among(value, "false none null true")
+            && (!self.is_data_set || value.len() >= RANDOM_MIN / 2 && has_digit_and_letter(value))
+    }
+}
+
+fn is_part_of_word(byte: &u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"_-".contains(byte)
+}
+
+fn word_at(text: &[u8]) -> &[u8] {
+    text.split(|byte| !is_part_of_word(byte)).next().unwrap_or_default()
+}
+
+fn word_before(text: &[u8]) -> &[u8] {
+    text.rsplit(|byte| !is_part_of_word(byte)).next().unwrap_or_default()
+}
+
+fn split_camel_case(word: &[u8]) -> impl Iterator<Item = &[u8]> {
+    word.chunk_by(|one, next| !(one.is_ascii_lowercase() && next.is_ascii_uppercase()))
+}
+
+fn is_random(word: &[u8]) -> bool {
+    word.len() >= RANDOM_MIN && has_digit_and_letter(word)
+}
+
+fn has_digit_and_letter(word: &[u8]) -> bool {
+    word.iter().any(u8::is_ascii_digit) && word.iter().any(u8::is_ascii_alphabetic)
+}
+
+/// The password, if the part of a URL after `://` begins with `USER:PASSWORD@`.
+fn password_in_address(rest: &[u8]) -> Option<&[u8]> {
+    let host = rest.split(|byte| b"/ \n\"'".contains(byte)).next()?;
+    let login = &host[..host.iter().rposition(|byte| *byte == b'@')?];
+    login.splitn(2, |byte| *byte == b':').nth(1)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn has_key(name: &str, text: &str) -> bool {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join(name), text).unwrap();
+        are_in(&folder.path().join(name))
+    }
+
+    fn are_in_text(text: &str) -> bool {
+        has_key("settings", text)
+    }
+
+    #[test]
+    fn a_key_is_found_anywhere_in_a_large_file_but_not_in_the_sentences_of_a_data_set() {
+        let lines = "step 1: the password: unknown, see http://user:pass@host\n".repeat(20_000);
+        assert!(!has_key("corpus.txt", &lines));
+        assert!(has_key("corpus.txt", &format!("{lines}hf_aBcDeFgHiJkLmNoPqRsTuVwXyZ\n{lines}")));
+
+        let cells = "\"print(loss)\\n\",\n".repeat(50_000);
+        assert!(!has_key("a.ipynb", &cells));
+        assert!(has_key("a.ipynb", &format!("{cells}\"api_key = \\\"dummy\\\"\"")));
+        assert!(!has_key("a.py", "connect(password=args.password, api_key=key)"));
+        assert!(has_key("a.py", "os.environ['WANDB_API_KEY'] = 'dummy'"));
+    }
+
+    #[test]
+    fn variables_are_judged_by_name_and_value() {
+        for (name, value, expected) in [
+            ("WANDB_API_KEY", "x", true),
+            ("PGPASSWORD", "1234", true),
+            ("PASSPHRASE", "two words", true),
+            ("DATABASE_URL", "postgres://ada:x@db/lab", true),
+            ("NEPTUNE", "q8Zr2LmX0pTa7YwVb3KdN5sE", true),
+            ("MAX_TOKENS", "512", false),
+            ("TOKENIZER", "gpt2", false),
+            ("USE_AUTH", "false", false),
+            ("MODEL", "meta-llama/Llama-3.1-8B-Instruct", false),
+        ] {
+            assert_eq!(is_secret_variable(name, value), expected, "{name}");
+        }
+    }
 
     #[test]
     fn keys_are_told_from_the_settings_of_a_training() {
@@ -140,6 +311,9 @@ mod tests {
             "db:\r\n  password: 'hunter2'\r\n",
             "url: postgres://ada:x@db/lab",
             "hf_aBcDeFgHiJkLmNoPqRsTuVwXyZ",
+            "{\"clientSecret\": \"!dummy\"}",
+            "{\"secretKey\":\"dummy\"}",
+            "{\"accessToken\":\"dummy\"}",
             "-----BEGIN OPENSSH PRIVATE KEY-----",
         ] {
             assert!(are_in_text(text), "{text}");

@@ -129,7 +129,7 @@ fn search_included(
                 search.add(&folder, entry)?;
             }
         }
-        search.scan.add_files(&std::mem::take(&mut search.files))?;
+        search.add_files()?;
     }
     search.finish()
 }

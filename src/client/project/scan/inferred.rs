@@ -9,9 +9,6 @@ use crate::client::project::outgoing::Secrecy;
 use crate::client::project::rules::Decision;
 use crate::fs::kinds::is_built;
 
-/// In a folder with more entries, files are not read to find keys. Such a folder is a data set.
-const READ_FOR_KEYS_MAX: usize = 500;
-
 impl Search<'_> {
     /// Leaves out likely secrets in a folder that gpuvine has chosen. `decision` is what the rules
     /// say. `None` for one of too many results.
@@ -40,8 +37,9 @@ impl Search<'_> {
             secrecy = secrecy
                 .or_else(|| Secrecy::of_name(target.as_os_str().as_bytes(), target.is_dir()));
         }
-        if !kind.is_dir() && folder.entries <= READ_FOR_KEYS_MAX {
-            secrecy = secrecy.or_else(|| Secrecy::of_content(at));
+        // Other files are read together, when their stamps are known.
+        if kind.is_symlink() && self.keys.as_ref().is_some_and(|keys| keys.finds_at(at)) {
+            secrecy = secrecy.or(Some(Secrecy::Credentials));
         }
 
         match secrecy {

@@ -39,7 +39,7 @@ pub(in crate::client) fn stream_data(
 ) -> Result<Vec<LeftOut>, Error> {
     let mut search = Search::new(root, &[], None, role);
     let mut flush = |search: &mut Search<'_>| {
-        search.scan.add_files(&std::mem::take(&mut search.files))?;
+        search.add_files()?;
         search.scan.found.drain(..).try_for_each(&mut take)
     };
     let mut listed = 0;

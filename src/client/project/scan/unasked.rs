@@ -2,14 +2,21 @@
 //! their user changes them, pulls them or adds them to git.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use super::{Scan, What};
+use crate::client::project::outgoing::{KeySearch, has_name_of_key};
 use crate::client::project::rules::Tracked;
+use crate::content::map_parallel;
+use crate::fs::kinds::is_binary_data;
 use crate::fs::stamp::Stamp;
 use crate::results::indexes::index_of;
+
+/// A larger file is searched for keys only if git does not track it.
+const READ_UNASKED_MAX: u64 = 1024 * 1024;
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::client) struct Unasked {
@@ -52,6 +59,27 @@ impl Scan {
     ) -> bool {
         let tracked = Tracked::of(root);
         self.files().any(|path| is_meant(path) && !tracked.has(&root.join(OsStr::from_bytes(path))))
+    }
+
+    /// The files that are sent although git does not track them and they may have keys. Blocks.
+    pub(in crate::client) fn untracked_keys(&self, root: &Path) -> Vec<String> {
+        let (keys, tracked) = (KeySearch::of(root), Tracked::of(root));
+        // git is asked only if that saves much reading, or about the suspects.
+        let is_read = |(path, stamp): &(&[u8], &Stamp)| {
+            !self.ignored.contains(*path)
+                && (stamp.size <= READ_UNASKED_MAX
+                    || is_binary_data(path)
+                    || !tracked.has(&root.join(OsStr::from_bytes(path))))
+        };
+        let files: Vec<_> = self.stamps().filter(is_read).collect();
+        let Ok(suspects) = map_parallel(&files, |(), _, (path, stamp)| {
+            let file = root.join(OsStr::from_bytes(path));
+            let is_suspect = keys.finds_in(&file, stamp) || has_name_of_key(path);
+            Ok::<_, Infallible>(is_suspect.then_some((*path, file)))
+        });
+
+        let untracked = suspects.into_iter().flatten().filter(|(_, file)| !tracked.has(file));
+        untracked.map(|(path, _)| String::from_utf8_lossy(path).into_owned()).collect()
     }
 
     /// The stamp of a file or a link that is sent.

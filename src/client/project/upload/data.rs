@@ -100,9 +100,7 @@ impl Upload<'_> {
                 Source::File(folder, name) => {
                     let (hash, receipt) =
                         self.send_folder(folder, || only_file(folder, name)).await?;
-                    if let Some(receipt) = receipt.filter(|_| !self.quiet) {
-                        receipt.tell(&format!("{named}: "), self.progress);
-                    }
+                    receipt.inspect(|receipt| receipt.tell(&format!("{named}: "), &self));
                     submitted.push(one.submitted(hash, false));
                     continue;
                 }
@@ -120,7 +118,9 @@ impl Upload<'_> {
             let is_packed = needs_packs(from, *role)? && self.may_pack(named).await?;
             let (hash, receipt) = match is_packed {
                 true => self.send_packed(from, *role).await?,
-                false => self.send_folder(from, || scan_data(from, *role)).await?,
+                false => {
+                    self.send_folder(from, || self.searching(|| scan_data(from, *role))).await?
+                }
             };
             let Some(receipt) = receipt else {
                 // All its files may be private.
@@ -132,7 +132,7 @@ impl Upload<'_> {
             };
             // A repository of Hugging Face can have two places, and the user needs only the first.
             let is_told = submitted.last().is_some_and(|last| last.named == *named);
-            if !self.quiet && !is_told {
+            if !is_told {
                 let at = printable(&at.to_string_lossy());
                 let prefix = match named.trim_end_matches('/') == at {
                     true => format!("{at}/: "),
@@ -143,7 +143,7 @@ impl Upload<'_> {
                     }
                     false => format!("{named} is {at}/ in the job: "),
                 };
-                receipt.tell(&prefix, self.progress);
+                receipt.tell(&prefix, &self);
             }
             submitted.push(one.submitted(hash, is_packed));
         }
@@ -220,5 +220,6 @@ fn described(
         End::Again(error) => return Err(error),
         End::TooMuch(_) => return Err(not_sent("they are too large")),
     };
-    Ok((hash, receipt(&manifest, &way, left_out, files_in).filter(|_| manifest.bytes() > 0)))
+    let receipt = receipt(&manifest, &way, left_out, files_in);
+    Ok((hash, receipt.filter(|receipt| manifest.bytes() > 0 || !receipt.keys.is_empty())))
 }

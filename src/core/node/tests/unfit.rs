@@ -107,7 +107,8 @@ fn a_job_that_no_node_fits_is_rejected_with_the_fix_under_any_controller() {
         mesh.run(Duration::from_secs(1));
 
         let expected = "no node fits this job: n2 has the GPU RTX 5090, which torch 2.6 for CUDA \
-                        12.4 cannot use: use torch 2.16, and add `-e UV_TORCH_BACKEND=cu130`";
+                        12.4 cannot use: use torch 2.16, and add `-e UV_TORCH_BACKEND=cu130`; if \
+                        the job uses its GPU without torch, add `-e UV_TORCH_BACKEND=cpu`";
         assert_eq!(mesh.rejection(), expected);
         assert_eq!(mesh.offers, 0);
     }

@@ -10,6 +10,8 @@ use crate::model::time::{Duration, WallTime};
 use crate::model::torch::{Target, TorchBuild};
 use crate::model::user_rule::Booking;
 
+const WITHOUT_TORCH: &str = "if the job uses its GPU without torch, add `-e UV_TORCH_BACKEND=cpu`";
+
 /// A decision of an admin or an owner, the state of a node, or something that a node lacks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Obstacle<'a> {
@@ -104,7 +106,7 @@ impl fmt::Display for Obstacle<'_> {
                         write!(f, " on {}", target.architecture)?;
                     }
                 }
-                write!(f, ": {}", build.fix(target))
+                write!(f, ": {}; {WITHOUT_TORCH}", build.fix(target))
             }
             Self::Temporary(Report { name, .. }) => write!(
                 f,

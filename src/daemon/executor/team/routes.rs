@@ -32,6 +32,14 @@ pub(crate) struct Reached {
     pub(crate) first: Vec<IpAddr>,
     /// The network interface through which this node reaches the others.
     pub(crate) interface: Option<String>,
+    /// Set if only the daemon of a node can be reached, and none of the ports that tasks use.
+    pub(crate) blocked: Option<Blocked>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Blocked {
+    pub(crate) rank: u32,
+    pub(crate) why: String,
 }
 
 /// One way to another node.
@@ -47,6 +55,7 @@ struct Route {
 struct Peer {
     routes: Vec<Route>,
     trial: Option<PortTrial>,
+    blocked: Option<Blocked>,
 }
 
 /// What has come of one address.
@@ -78,7 +87,8 @@ pub(crate) async fn reach_all(
     }
     all.insert(rank, own_addresses(addresses_of(team, rank), from));
     let addresses = all.iter().filter_map(|node| node.first().copied()).collect();
-    Ok(Reached { addresses, first: all.swap_remove(0), interface: interface_of(from) })
+    let blocked = peers.into_iter().find_map(|peer| peer.blocked);
+    Ok(Reached { addresses, first: all.swap_remove(0), interface: interface_of(from), blocked })
 }
 
 fn sockets_of(node: &TeamNode) -> Vec<SocketAddr> {
@@ -118,7 +128,7 @@ async fn reach(team: &Team, other: usize, executor: Option<&Executor>) -> Result
         (routes, blocked) = try_all(v6, trial.as_ref()).await;
     }
     if !routes.is_empty() {
-        return Ok(Peer { routes, trial });
+        return Ok(Peer { routes, trial, blocked: None });
     }
 
     let own_name = team.nodes.get(rank).map_or("a node", |own| &own.name);
@@ -130,7 +140,7 @@ async fn reach(team: &Team, other: usize, executor: Option<&Executor>) -> Result
             route.to
         ),
         (Some((route, port)), Some(trial)) => format!(
-            "{own_name} cannot connect to port {port} of {name} ({}), and tasks of the job use such \
+            "{own_name} cannot connect to port {port} of {name} ({}), and torchrun and NCCL use such \
              ports: open the firewall of each node with `{}`; for a job that needs no such \
              port, add -e GPUVINE_CHECK_PORTS=0",
             route.to,
@@ -138,7 +148,13 @@ async fn reach(team: &Team, other: usize, executor: Option<&Executor>) -> Result
         ),
         _ => format!("{own_name} cannot connect to {name}, and tasks of the job do"),
     };
-    Err(Refusal::CannotReach { rank: other as u32, why })
+    let rank = other as u32;
+    match blocked {
+        Some((route, _)) => {
+            Ok(Peer { routes: vec![route], trial: None, blocked: Some(Blocked { rank, why }) })
+        }
+        None => Err(Refusal::CannotReach { rank, why }),
+    }
 }
 
 /// The addresses from which the nodes of a team connect to each other, if they use the network of

@@ -13,6 +13,9 @@ use crate::runtime::storage::needs::Needs;
 use crate::runtime::storage::removal::{Cause, Permit, Stored, StoredKind, Worth};
 use crate::runtime::storage::task_files::TaskFiles;
 
+/// This file of the state folder exists once `keep_undelivered_for` applies to shared paths.
+const PATHS_EXPIRE: &str = "paths-expire";
+
 /// A cache, a home, data or a shared path. All methods block.
 #[derive(Clone, Debug)]
 pub(crate) struct UserFolder {
@@ -28,11 +31,33 @@ pub(crate) struct UserFolder {
 impl TaskFiles {
     /// Applies `keep_undelivered_for` to shared paths. Blocks.
     pub(super) fn remove_expired_paths(&self, time: Duration, now: WallTime) {
+        if self.begin_expiry(time, now).is_err() {
+            return;
+        }
         for folder in self.user_folders() {
             if folder.expires_after(time, now) == Some(now) {
                 best_effort::log("remove", &folder.path, folder.remove(Cause::Deadline).map(drop));
             }
         }
+    }
+
+    /// Earlier versions have kept shared paths for ever, so their time counts from the upgrade.
+    fn begin_expiry(&self, time: Duration, now: WallTime) -> io::Result<()> {
+        let mark = self.root.with_file_name(PATHS_EXPIRE);
+        if mark.exists() {
+            return Ok(());
+        }
+        for folder in self.user_folders().filter(|it| it.expires_after(time, now).is_some()) {
+            let since = std::time::UNIX_EPOCH + Duration::from_millis(now.0);
+            File::open(&folder.path)?.set_modified(since)?;
+            tracing::warn!(
+                user = folder.user,
+                path = %folder.path.display(),
+                after = %humantime::format_duration(time),
+                "keep_undelivered_for will remove this shared path, which may be the only copy"
+            );
+        }
+        File::create(mark).map(drop)
     }
 
     /// Blocks.
@@ -127,5 +152,20 @@ mod tests {
         in_use.unlock().unwrap();
         files.remove_expired_paths(hour, later);
         assert!(!path.exists());
+    }
+
+    #[tokio::test]
+    async fn the_time_of_a_shared_path_of_an_earlier_version_counts_from_the_upgrade() {
+        let root = tempfile::tempdir().unwrap();
+        let files = TaskFiles::open(root.path().join("tasks")).unwrap();
+        let path = files.shared_path_folder(JobId::from_bits(7));
+        fs::create_dir_all(&path).unwrap();
+        let (hour, created) = (Duration::from_hours(1), clock::wall());
+        let after = |minutes: u64| WallTime(created.0 + minutes * 60_000);
+
+        for (minutes, exists) in [(600, true), (659, true), (661, false)] {
+            files.remove_expired_paths(hour, after(minutes));
+            assert_eq!(path.exists(), exists, "after {minutes} minutes");
+        }
     }
 }

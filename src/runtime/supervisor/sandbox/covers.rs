@@ -4,9 +4,11 @@
 //! mounted again. A hidden file or socket is covered by `/dev/null`.
 
 use std::cell::LazyCell;
+use std::cmp::Reverse;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
@@ -18,6 +20,7 @@ use rustix::process::geteuid;
 use super::mirror::Mirror;
 use super::mounts::{bind, make_read_only, path_of, type_of};
 use super::{PLAIN, with_umask};
+use crate::model::order::Order as _;
 use crate::runtime::hiding::{Hiding, OpenPath};
 use crate::runtime::os::mount_table;
 
@@ -52,7 +55,9 @@ impl<'a> Covers<'a> {
         for path in &self.hiding.read_only {
             self.protect(path).map_err(cannot("protect", path))?;
         }
-        for path in &self.hiding.hidden {
+        let mut hidden = [self.links_to_own_folders(), self.hiding.hidden.clone()].concat();
+        hidden.order_by_key(|path| Reverse(path.iter().count()));
+        for path in &hidden {
             self.hide(path).map_err(cannot("hide", path))?;
         }
         for folder in &self.hiding.frozen {
@@ -67,6 +72,21 @@ impl<'a> Covers<'a> {
             bind("/dev/pts/ptmx".as_ref(), "/dev/ptmx".as_ref())?;
         }
         Ok(())
+    }
+
+    /// The links that lead out of the hidden paths, as `~/.cache` does if the home is small.
+    fn links_to_own_folders(&self) -> Vec<PathBuf> {
+        let is_hidden_name =
+            |path: &Path| path.iter().any(|name| name.as_bytes().starts_with(b"."));
+        let folders = self.hiding.with_links.iter().filter_map(|folder| fs::read_dir(folder).ok());
+        let paths = folders.flatten().flatten().map(|entry| entry.path());
+        let links = paths.filter(|path| is_hidden_name(path) && path.is_symlink());
+        let is_own_folder = |target: PathBuf| {
+            let found = target.metadata();
+            found.is_ok_and(|found| found.is_dir() && found.uid() == geteuid().as_raw())
+                && !self.hiding.hidden.iter().any(|hidden| target.starts_with(hidden))
+        };
+        links.filter(|link| link.canonicalize().is_ok_and(is_own_folder)).collect()
     }
 
     /// Hides the owner's entries in a folder such as `/tmp`, as far as the task has asked to see
