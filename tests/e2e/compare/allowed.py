@@ -50,7 +50,9 @@ class Case:
         is_summary = re.match(r"received |nothing to copy|no results|left on", self.line) or (
             self.kind == "field" and re.search(r"\.(results|download)", self.difference.path)
         )
-        return bool(is_summary) and any(it.name in named and it.folder in folders for it in self.jobs)
+        return bool(is_summary) and any(
+            it.name in named and it.folder in folders for it in self.jobs
+        )
 
     def is_about_additions(self) -> bool:
         """Whether it is about what a yes gives to a job."""
@@ -65,7 +67,9 @@ class Case:
 
     def is_variable(self) -> bool:
         name = self.line.partition("=")[0]
-        return name in self.plan.exported and name in self.plan.named_variables and "KEY" not in name
+        return (
+            name in self.plan.exported and name in self.plan.named_variables and "KEY" not in name
+        )
 
     def without_out(self, folder: str | None = None) -> list[Job]:
         return [it for it in self.jobs if "--out" not in it.options and folder in (None, it.folder)]
@@ -130,7 +134,11 @@ def expiry(case: Case) -> bool:
     is_overdue = "undelivered" in case.plan.settings and case.plan.days_away > 30
     away = [it.job for it in case.steps if it.job and "away" in it.traits]
     shared = [job for job in away if job.folder == "shared"]
-    return is_overdue and bool(shared) and ("away" in case.step.traits or case.is_about_results(shared))
+    return (
+        is_overdue
+        and bool(shared)
+        and ("away" in case.step.traits or case.is_about_results(shared))
+    )
 
 
 def blocked_ports(case: Case) -> bool:
@@ -148,13 +156,18 @@ def unknown_jobs(case: Case) -> bool:
 
 def idle_gpus(case: Case) -> bool:
     difference = case.difference
-    return difference.path.endswith(".utilization") and (difference.old, difference.new) == ("null", "0")
+    return difference.path.endswith(".utilization") and (difference.old, difference.new) == (
+        "null",
+        "0",
+    )
 
 
 ALLOWED: dict[str, Callable[[Case], bool]] = {
     "replaced results": replaced_results,
     "results in `dist/`": lambda case: case.is_about_results(case.without_out("dist")),
-    "written data": lambda case: case.has_additions and case.is_about_results(case.without_out("data")),
+    "written data": lambda case: (
+        case.has_additions and case.is_about_results(case.without_out("data"))
+    ),
     "scope of a yes": scope_of_a_yes,
     "named paths": named_paths,
     "credentials": credentials,

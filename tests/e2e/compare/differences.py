@@ -100,5 +100,7 @@ def differences(plan: Plan, old: Record, new: Record) -> Iterator[Difference]:
             for it in (before, after)
         )
         for path in sorted({path for path, _ in (had ^ has) - reported}):
-            yield Difference(number, "file", path, dict(had - has).get(path), dict(has - had).get(path))
+            yield Difference(
+                number, "file", path, dict(had - has).get(path), dict(has - had).get(path)
+            )
         reported |= had ^ has

@@ -128,7 +128,9 @@ class Player(AgingMesh):
         if self.plan.has_firewall:
             ports = ", ".join(map(str, self.ports.values()))
             rule = f"type filter hook input priority 0; tcp flags == syn tcp dport != {{ {ports} }}"
-            self.start(["/usr/sbin/nft", f"table inet wall {{ chain in {{ {rule} drop; }}; }}"]).output()
+            self.start(
+                ["/usr/sbin/nft", f"table inet wall {{ chain in {{ {rule} drop; }}; }}"]
+            ).output()
         for node, options in self.options.items():
             (self.root / node).mkdir(0o700)
             (self.root / node / "config.toml").write_text(self.plan.settings)

@@ -81,7 +81,9 @@ def local_files_stay(history: History, now: Files) -> Faults:
         new = now.get(path)
         if old not in may_go and old not in present and not old.endswith(CUT):
             yield "a local file vanishes", f"{path} was `{old}`, and is `{new}`"
-        elif old not in displaced and not is_stale(history, old) and not gives_way(history, old, new):
+        elif (
+            old not in displaced and not is_stale(history, old) and not gives_way(history, old, new)
+        ):
             yield "a local file loses its name", f"{path} was `{old}`, and is `{new}`"
 
 
