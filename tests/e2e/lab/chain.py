@@ -15,8 +15,9 @@ SHAPES = {
     "sweep": {"a": "", "B": "a", "c": "B"},
     "diamond": {"a": "", "b": "a", "c": "a", "d": "bc"},
 }
+# The folder stands for a package that all machines have. gpuvine would offer to send a whole path.
 SCRIPT = """import sys
-sys.path.append({folder!r})
+sys.path.append("/" + {folder!r})
 import stage
 stage.main({version}, {bugs}, *sys.argv[1:])
 """
@@ -48,7 +49,7 @@ class Chain:
 
     def write_script(self):
         self.version += 1
-        folder = str(self.lab.root / "program")
+        folder = str(self.lab.root / "program").removeprefix("/")
         script = SCRIPT.format(folder=folder, version=self.version, bugs=self.bugs)
         for project in (self.project, self.local):
             project.mkdir(exist_ok=True)

@@ -33,8 +33,8 @@ const SETTINGS: &str = "accesskey apikey authtoken passphrase passwd password se
 const OWNED: &str = "key pass pwd token";
 const OWNERS: &str = "access account admin anthropic api app auth aws azure bearer bot client \
     comet consumer db discord encryption github gitlab hf hub huggingface kaggle license mail \
-    master mysql neptune oauth openai private redis refresh secret service session signing slack smtp \
-    subscription telegram wandb";
+    master mysql neptune oauth openai private redis refresh secret service session signing slack \
+    smtp subscription telegram wandb";
 
 /// How the tokens of well-known services begin.
 const TOKEN_STARTS: &str = "AIza AKIA dop_v1_ eyJhbGci ghp_ gho_ ghs_ github_pat_ glpat- gsk_ hf_ \

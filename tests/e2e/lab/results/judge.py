@@ -204,7 +204,7 @@ def starts_with_results(history: History, job: Job, expected: dict[str, tuple[st
     # A list of omitted paths is routine. It counts only above a limit, and for the links that
     # `--out .` does not follow.
     has_cause = is_large or job.has_out_for(".") and any(map(job.is_behind_link, expected))
-    warning = "without|not with|starts with your" + "|left out|leaves? out" * has_cause
+    warning = "without|not with|starts with your" + "|left out|leaves? out|not sent" * has_cause
     warnings = [line for line in lines if re.search(warning, line)]
 
     for path, (mark, writer) in sorted(expected.items()):
