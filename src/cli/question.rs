@@ -46,6 +46,12 @@ pub(super) fn ask(question: &Question) -> Option<bool> {
         return None;
     }
 
+    // Where Enter means no, only a yes agrees.
+    read_answer(question.default).or_else(|| (!question.default).then_some(false))
+}
+
+/// `None` at the end of the input, and if the line is no answer.
+fn read_answer(of_enter: bool) -> Option<bool> {
     // A terminal tells how long a line is, but not what the line says.
     if ioctl_fionread(io::stdin()).ok()? > ANSWER_BYTES_MAX as u64 {
         return None;
@@ -53,7 +59,7 @@ pub(super) fn ask(question: &Question) -> Option<bool> {
     let mut line = [0; ANSWER_BYTES_MAX];
     let len = rustix::io::read(io::stdin(), &mut line).ok().filter(|len| *len > 0)?;
     match &line[..len].trim_ascii().to_ascii_lowercase()[..] {
-        b"" => Some(question.default),
+        b"" => Some(of_enter),
         b"y" | b"yes" => Some(true),
         b"n" | b"no" => Some(false),
         _ => {

@@ -84,7 +84,7 @@ async fn confirm_limit(jobs: &[String], secs: u64, client: &Client, printer: &Pr
         printer.message(line);
     }
     let which = if overdue.len() == 1 { "this job" } else { "these jobs" };
-    let question = Question::caution(format!("set the time limit, and so end {which}?"));
+    let question = Question::caution(&format!("set the time limit, and so end {which}?"));
     printer.ask(&question).unwrap_or(true)
 }
 

@@ -67,19 +67,28 @@ impl Question {
         Self { text, default: true, within: OPTIONAL_WITHIN }
     }
 
-    /// Enter means no, and the command goes on without an answer.
-    pub(crate) const fn caution(text: String) -> Self {
+    /// Enter means no. Without an answer, the command does what it does in a script, as after a yes.
+    pub(crate) fn caution(text: &str) -> Self {
+        let text = format!("{text} (yes after {} s)", OPTIONAL_WITHIN.as_secs());
         Self { text, default: false, within: OPTIONAL_WITHIN }
     }
 
-    /// Enter means no, and the command fails without a yes.
+    /// Enter means no, and nothing is done without a yes.
     pub(crate) const fn required(text: String) -> Self {
         Self { text, default: false, within: REQUIRED_WITHIN }
     }
 }
 
 /// Does work on this thread. Tells the user `what` happens if that takes longer than a second.
-pub(crate) fn telling<T>(progress: &dyn Progress, what: &str, work: impl FnOnce() -> T) -> T {
+pub(crate) fn telling<T>(
+    progress: &dyn Progress,
+    quiet: bool,
+    what: &str,
+    work: impl FnOnce() -> T,
+) -> T {
+    if quiet {
+        return work();
+    }
     let (working, done) = mpsc::sync_channel::<()>(0);
     std::thread::scope(|scope| {
         scope.spawn(move || {

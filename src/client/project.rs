@@ -69,6 +69,11 @@ impl Project {
         project.start_in(&std::env::current_dir()?, start_in).map(Some)
     }
 
+    /// The way from the folder in which the command starts to the top of the project.
+    pub(super) fn way_up(&self) -> PathBuf {
+        self.folder.components().map(|_| "..").collect()
+    }
+
     /// The project that the user works in, whether it is sent or not.
     pub(super) fn locate(args: &JobOptions) -> Result<Option<Self>, Error> {
         // It may have been removed.

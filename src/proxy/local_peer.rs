@@ -59,7 +59,24 @@ async fn is_listed(lsof: &str, user: u32, stream: &TcpStream) -> bool {
 
 async fn is_in_tables(Account { user, supervisor }: Account, stream: &TcpStream) -> bool {
     let (Ok(client), Ok(server)) = (stream.peer_addr(), stream.local_addr()) else { return false };
-    let look = move || {
+    match look_up(client, server).await {
+        Some(Owner::User { uid: 0, .. }) => true,
+        Some(Owner::User { uid, .. }) if uid != user => false,
+        Some(Owner::User { uid, .. }) if uid != Account::own().user => true,
+        Some(owner @ Owner::User { inode, .. }) => {
+            let is_of_guest = spawn::blocking(move || guests::may_hold(inode, supervisor)).await;
+            // A guest that has sent its request and closed its socket is not found in that search.
+            matches!(is_of_guest, Ok(false)) && look_up(client, server).await == Some(owner)
+        }
+        Some(Owner::Gone) => false,
+        // A client that has reset the connection is in no table either.
+        None => stream.peer_addr().is_ok(),
+    }
+}
+
+/// The owner of the client's end of a connection. `None` if no table has the socket.
+async fn look_up(client: SocketAddr, server: SocketAddr) -> Option<Owner> {
+    let read_tables = move || {
         let tables = TABLES.iter().cycle().take(READS_MAX * TABLES.len());
         tables.map(fs::read_to_string).find_map(|table| match table {
             Ok(table) => owner(&table, client, server),
@@ -67,20 +84,9 @@ async fn is_in_tables(Account { user, supervisor }: Account, stream: &TcpStream)
             Err(error) => (error.kind() != std::io::ErrorKind::NotFound).then_some(Owner::Gone),
         })
     };
-    let found = match ask_kernel(client, server) {
-        Some(owner) => Ok(Some(owner)),
-        None => spawn::blocking(look).await,
-    };
-    match found {
-        Ok(Some(Owner::User { uid: 0, .. })) => true,
-        Ok(Some(Owner::User { uid, .. })) if uid != user => false,
-        Ok(Some(Owner::User { uid, .. })) if uid != Account::own().user => true,
-        Ok(Some(Owner::User { inode, .. })) => {
-            spawn::blocking(move || !guests::may_hold(inode, supervisor)).await.unwrap_or(false)
-        }
-        Ok(Some(Owner::Gone)) | Err(_) => false,
-        // A client that has reset the connection is in no table either.
-        Ok(None) => stream.peer_addr().is_ok(),
+    match ask_kernel(client, server) {
+        Some(owner) => Some(owner),
+        None => spawn::blocking(read_tables).await.unwrap_or(Some(Owner::Gone)),
     }
 }
 

@@ -325,6 +325,7 @@ fn deletions(
     if left.values().any(Option::is_some) {
         let is_rotated = destination.is_rotated();
         deleted.retain(|path| is_rotated(path));
+        deleted.extend(destination.unfinished_programs());
     }
     deleted
 }

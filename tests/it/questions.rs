@@ -52,14 +52,21 @@ async fn a_script_waits_for_one_question_and_its_user_is_asked_again() {
 
 #[deadline::test]
 #[ignore = "slow"]
-async fn without_an_answer_a_time_limit_is_set() {
+async fn a_time_limit_is_set_after_silence_but_not_after_a_refusal() {
     let desk = Desk::new(&[]).await;
     let mut window = Window::open(&desk).await;
     window.run("gpuvine submit -J long sh -c 'sleep 3; echo started; exec sleep 600'").await;
     window.run("until gpuvine logs long | grep -q started; do :; done").await;
 
+    window.question_of("gpuvine update long --time 2s").await;
+    window.types("\x04").await;
+    assert!(window.until_prompt().await.contains("no job was changed"));
+    window.question_of("gpuvine update long --time 2s").await;
+    assert!(window.run("nope").await.contains("no job was changed"));
+    window.until_prompt().await;
+
     let question = window.question_of("gpuvine update long --time 2s").await;
-    assert!(question.contains("set the time limit, and so end this job?"), "{question}");
+    assert!(question.contains("and so end this job? (yes after 30 s)"), "{question}");
     assert!(window.until_prompt().await.contains("no answer within 30s"));
     desk.prints("fails gpuvine wait long", &["time limit"]).await;
     desk.mesh.stop().await.unwrap();

@@ -320,7 +320,7 @@ impl<'a> Session<'a> {
     async fn detach(&mut self, job: String, signal: u8) -> Result<Option<Exit>, Failure> {
         if signal == 2 && self.printer.can_ask() {
             let (printer, question) = (*self.printer, format!("cancel job {job}?"));
-            let answer = spawn::blocking(move || printer.ask(&Question::caution(question)));
+            let answer = spawn::blocking(move || printer.ask(&Question::required(question)));
             let answer = tokio::select! {
                 answer = answer => answer.ok().flatten(),
                 // Ctrl-C again: leave the job alone.

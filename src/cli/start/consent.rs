@@ -51,7 +51,7 @@ pub(super) async fn ask(
 
     printer.message(&format!("{NOT_ISOLATED}; `gpuvine doctor` shows how to enable isolation"));
     let question = "let the jobs of other users run here, with access to all your files?";
-    Ok(printer.ask(&Question::caution(question.into())).map(|agrees| !agrees))
+    Ok(printer.ask(&Question::caution(question)).map(|agrees| !agrees))
 }
 
 /// The question comes before the daemon has looked for GPUs, because jobs may start at once.

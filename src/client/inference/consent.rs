@@ -52,9 +52,12 @@ pub(in crate::client) struct Consent {
     pub(super) declined: BTreeSet<Addition>,
     /// The packages that an accepted question has named.
     pub(super) named_packages: BTreeSet<String>,
-    /// The answers for single paths. `None` in a file of 0.4.0, whose answers are for whole kinds.
-    pub(super) paths: Option<BTreeMap<String, bool>>,
+    /// The answers for single paths and variables.
+    pub(super) paths: BTreeMap<String, bool>,
     pub(super) variables: BTreeMap<String, bool>,
+    /// When 0.4.0 has stored its answers for whole kinds of paths, in nanoseconds since 1970.
+    /// `None` once they have become answers for single paths.
+    pub(super) old_answers_at: Option<i128>,
 }
 
 impl Consent {
@@ -97,14 +100,14 @@ impl Consent {
             Item::Variable(name) => self.variables.get(name).copied(),
             Item::Path(path) => {
                 let mut folders = Path::new(path).ancestors().filter_map(Path::to_str);
-                folders.find_map(|folder| self.paths.as_ref()?.get(folder).copied())
+                folders.find_map(|folder| self.paths.get(folder).copied())
             }
         }
     }
 
     pub(super) fn record(&mut self, item: &Item, answer: bool) {
         match item {
-            Item::Path(path) => self.paths.get_or_insert_default().insert(path.clone(), answer),
+            Item::Path(path) => self.paths.insert(path.clone(), answer),
             Item::Variable(name) => self.variables.insert(name.clone(), answer),
         };
     }
@@ -129,14 +132,15 @@ impl Consent {
     }
 }
 
-/// When the answers for the project in `root` were last stored, in nanoseconds since 1970.
-pub(super) fn stored_at(root: &Path) -> Option<i128> {
-    Some(Stamp::from(&file_for(root).and_then(fs::metadata).ok()?).changed)
-}
-
 /// A damaged file counts as no answer.
 fn read(root: &Path) -> Option<Consent> {
-    serde_json::from_slice(&fs::read(file_for(root).ok()?).ok()?).ok()
+    let file = file_for(root).ok()?;
+    let bytes = fs::read(&file).ok()?;
+    let mut consent: Consent = serde_json::from_slice(&bytes).ok()?;
+    if serde_json::from_slice::<serde_json::Value>(&bytes).ok()?.get("paths").is_none() {
+        consent.old_answers_at = Some(Stamp::from(&file.metadata().ok()?).changed);
+    }
+    Some(consent)
 }
 
 /// Another project that is cloned to the same path has a folder with another time of birth.

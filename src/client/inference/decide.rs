@@ -10,11 +10,9 @@ mod gpus;
 mod packages;
 mod torch;
 
-use std::path::PathBuf;
-
 use super::consent::{Addition, Consent, Item};
 use super::decision::{Action, Decision, Reason};
-use super::facts::{Facts, Variable};
+use super::facts::{Facts, Value, Variable};
 use crate::client::job::JobOptions;
 use crate::client::progress::size;
 use crate::client::project::Project;
@@ -75,11 +73,6 @@ impl Case<'_> {
     fn has_too_many_elements(self) -> bool {
         self.options.array.as_ref().is_some_and(|array| array.indexes.len() as usize > ELEMENTS_MAX)
     }
-
-    /// The way from the folder in which the command starts to the top of the project.
-    fn way_up(self) -> PathBuf {
-        self.project.folder.components().map(|_| "..").collect()
-    }
 }
 
 fn note_options(options: &JobOptions, decision: &mut Decision) {
@@ -99,15 +92,25 @@ fn note_options(options: &JobOptions, decision: &mut Decision) {
 
 fn decide_variables(facts: &Facts, consent: &Consent, decision: &mut Decision) {
     for Variable { name, value } in &facts.variables {
-        let Some(value) = value else {
-            let why = "a variable that may be secret; pass it with -e or `gpuvine secret set`";
-            decision.note(Reason::new(Action::LeaveOut, name, why));
-            decision.secret_variables.push(name.clone());
-            continue;
+        let value = match value {
+            Value::Plain(value) => value,
+            Value::Secret => {
+                let why = "a variable that may be secret; pass it with -e or `gpuvine secret set`";
+                decision.note(Reason::new(Action::LeaveOut, name, why));
+                decision.secret_variables.push(name.clone());
+                continue;
+            }
+            Value::Doubtful => {
+                let why = "a variable that may describe your machine; pass it with -e";
+                decision.note(Reason::new(Action::LeaveOut, name, why));
+                decision.withheld_variables.push(name.clone());
+                continue;
+            }
         };
         let item = Item::Variable(name.clone());
         let answer = consent.answer_for(&item);
-        let reason = Reason::new(Action::Pass, name, "you have exported it, and the code names it");
+        let reason =
+            Reason::new(Action::Pass, name, "exported in your shell, and named in the code");
         decision.note(reason.needing_own(Addition::Variables, item, answer));
         match answer {
             Some(true) => decision.variables.push((name.clone(), value.clone())),
@@ -127,7 +130,7 @@ fn decide_results(case: Case<'_>, decision: &mut Decision) {
         decision.note(Reason { is_needed, ..reason.needing(Addition::Results, is_allowed) });
     }
     if is_allowed && case.offers_results() {
-        let top = case.way_up().display().to_string();
+        let top = case.project.way_up().display().to_string();
         decision.out.insert(0, if top.is_empty() { ".".into() } else { top });
     }
 

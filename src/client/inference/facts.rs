@@ -60,8 +60,16 @@ pub(in crate::client) struct Facts {
 #[derive(Clone, Debug)]
 pub(super) struct Variable {
     pub(super) name: String,
-    /// `None` if it looks like a secret.
-    pub(super) value: Option<String>,
+    pub(super) value: Value,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Value {
+    Plain(String),
+    /// It looks like a secret.
+    Secret,
+    /// It may describe the user's machine, or be a setting of the code.
+    Doubtful,
 }
 
 #[derive(Clone, Debug)]

@@ -1,16 +1,18 @@
 //! Turns a yes that 0.4.0 has stored for whole kinds of paths into a yes for each path that such a
 //! job has been sent. That version has kept no list of them, so their times decide.
 
-use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use super::consent::{Addition, Consent, Item, stored_at};
+use super::consent::{Addition, Consent, Item};
 use super::decide::decide;
-use super::facts::{Candidate, Facts, Location, Mention};
+use super::facts::{Candidate, Contents, Facts, Location, Mention};
 use crate::best_effort;
 use crate::client::history::Submission;
 use crate::client::job::JobOptions;
 use crate::client::project::shared_folders;
+use crate::fs::kinds::is_data;
 use crate::fs::lexical::normalized;
 use crate::fs::stamp::Stamp;
 
@@ -19,10 +21,10 @@ const NANOS_IN_MILLI: i128 = 1_000_000;
 /// Does nothing for answers that have a list of paths. Blocks.
 pub(in crate::client) fn adopt(consent: &mut Consent, facts: &Facts, options: &JobOptions) {
     let Some(root) = facts.project.as_ref().map(|project| &project.root) else { return };
-    if consent.paths.is_some() || consent.is_for_all || !facts.runs_code {
+    if consent.is_for_all || !facts.runs_code {
         return;
     }
-    consent.paths = Some(BTreeMap::new());
+    let Some(answered_at) = consent.old_answers_at.take() else { return };
     if consent.accepted.is_empty() {
         return;
     }
@@ -30,14 +32,16 @@ pub(in crate::client) fn adopt(consent: &mut Consent, facts: &Facts, options: &J
     let mut jobs = Submission::all_of_old_versions();
     jobs.retain(|job| Path::new(&job.directory).starts_with(root) && job.sbatch.is_none());
     let times = jobs.iter().map(|job| i128::from(job.at.0) * NANOS_IN_MILLI);
-    let last = times.chain(stored_at(root)).max().unwrap_or_default();
+    let last = times.fold(answered_at, i128::max);
     let named: Vec<_> = jobs.iter().flat_map(named_paths).collect();
 
     // That version has read no names in the code.
     let as_then = |candidate: &Candidate| {
         let is_named = named.iter().any(|path| path.starts_with(&candidate.path));
         let option = is_named.then(|| candidate.option.clone().unwrap_or_default());
-        Candidate { option, mention: Mention::None, ..candidate.clone() }
+        let has_data = |now: Contents| now.has_data && has_had_data(&candidate.path, last);
+        let contents = candidate.contents.map(|now| Contents { has_data: has_data(now), ..now });
+        Candidate { option, contents, mention: Mention::None, ..candidate.clone() }
     };
     let inside = facts.candidates.iter().filter(|it| it.location != Location::Outside);
     let candidates = inside.filter(|it| has_existed(&it.path, last)).map(as_then).collect();
@@ -70,6 +74,19 @@ fn named_paths(job: &Submission) -> Vec<PathBuf> {
     let values = words().flat_map(|word| word.split([' ', '='])).filter(|word| !word.is_empty());
     let paths = values.map(|value| normalized(&Path::new(&job.directory).join(value)));
     paths.filter(|path| path.exists()).collect()
+}
+
+/// Whether a path was a file of data at a time, or a folder with such a file.
+fn has_had_data(path: &Path, time: i128) -> bool {
+    let mut open = vec![path.to_owned()];
+    while let Some(next) = open.pop() {
+        if next.is_dir() && (next == path || !next.is_symlink()) {
+            open.extend(fs::read_dir(next).into_iter().flatten().flatten().map(|it| it.path()));
+        } else if is_data(next.as_os_str().as_bytes()) && has_existed(&next, time) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Whether a path was there at a time. Moving an old file changes its inode, but not its content.

@@ -11,7 +11,7 @@ use crate::client::progress::{Progress, Question};
 use crate::model::shell_command::ShellCommand;
 use crate::model::text::printable;
 
-/// More files of one folder with one extension are listed as a pattern.
+/// More paths that differ only in their numbers are listed as a pattern.
 const ALIKE_MAX: usize = 5;
 
 /// Asks about the additions that have no answer yet, and stores the answer for the project in
@@ -102,23 +102,20 @@ fn sentence(offered: &[&Reason]) -> String {
     format!("may this job and later jobs of this project {}?", wishes.join(", and "))
 }
 
-/// Replaces many files of one kind by a pattern.
+/// Replaces many numbered paths by a pattern, such as `part-*.csv`.
 fn grouped(paths: &[String]) -> Vec<String> {
-    let mut by_pattern: BTreeMap<_, Vec<&String>> = BTreeMap::new();
+    let mut by_pattern: BTreeMap<String, Vec<&String>> = BTreeMap::new();
     for path in paths {
-        let extension = Path::new(path).extension().filter(|_| !path.ends_with('/'));
-        let pattern = extension.map(|it| Path::new(path).with_file_name("*").with_extension(it));
-        by_pattern.entry(pattern).or_default().push(path);
+        let mut signs: Vec<char> =
+            path.chars().map(|sign| if sign.is_ascii_digit() { '*' } else { sign }).collect();
+        signs.dedup_by(|one, other| *one == '*' && *other == '*');
+        by_pattern.entry(String::from_iter(signs)).or_default().push(path);
     }
-    let names = by_pattern.into_iter().flat_map(|(pattern, paths)| match pattern {
-        Some(pattern) if paths.len() > ALIKE_MAX => {
-            vec![format!("{} files {}", paths.len(), pattern.display())]
-        }
+    let names = by_pattern.into_iter().flat_map(|(pattern, paths)| match paths.len() {
+        count if count > ALIKE_MAX => vec![format!("{pattern} ({count} of them)")],
         _ => paths.into_iter().cloned().collect(),
     });
-    let mut names: Vec<String> = names.collect();
-    names.sort_unstable();
-    names
+    names.collect()
 }
 
 fn with_and(parts: &[String]) -> String {
@@ -197,5 +194,17 @@ pub(in crate::client) fn tell_untracked_keys(files: &[String], progress: &dyn Pr
              .gitignore or .gpuvineignore",
             grouped(&new).join(", ")
         )));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_stands_only_for_numbered_paths() {
+        let mut paths: Vec<String> = (7..13).map(|number| format!("part-{number}.csv")).collect();
+        paths.push("salaries.csv".into());
+        assert_eq!(grouped(&paths), ["part-*.csv (6 of them)", "salaries.csv"]);
     }
 }

@@ -184,7 +184,9 @@ fn confirm_quantizations(listed: &Listed, progress: &dyn Progress) -> Result<(),
     let fact = format!("{} has {} models in GGUF files", repository.named(), choices.len());
 
     let question = format!("{fact}; download all {}?", size(snapshot.missing_bytes));
-    match (snapshot.missing_bytes > 0).then(|| progress.ask(&Question::caution(question))).flatten()
+    match (snapshot.missing_bytes > 0)
+        .then(|| progress.ask(&Question::caution(&question)))
+        .flatten()
     {
         Some(true) => {}
         Some(false) => return Err(fetch::refusal(repository, "name one of its models", choices)),

@@ -6,8 +6,8 @@
 mod credentials;
 mod key_search;
 
-pub(in crate::client) use self::credentials::is_secret_variable;
-pub(in crate::client) use self::key_search::KeySearch;
+pub(in crate::client) use self::credentials::{Sign, is_secret_variable};
+pub(in crate::client) use self::key_search::{KeySearch, files_with_keys};
 use crate::fs::kinds::{is_among, is_code, is_hidden, words};
 use crate::model::files::split;
 

@@ -26,7 +26,7 @@ pub(in crate::client) use self::inherited::{Inherited, Patterns};
 pub(in crate::client) use self::left_out::LeftOut;
 pub(super) use self::stream::{has_more_than, stream_data};
 pub(in crate::client) use self::unasked::Unasked;
-use super::outgoing::{KeySearch, Secrecy};
+use super::outgoing::{KeySearch, Secrecy, files_with_keys};
 use super::rules::{Decision, GIT, OWN, Rules};
 use crate::client::Error;
 use crate::content::checkpoint::is_step;
@@ -287,22 +287,24 @@ impl<'a> Search<'a> {
         let (files, keys) = (std::mem::take(&mut self.files), self.keys.as_ref());
         let found = map_parallel(&files, |(), _, (path, entry)| match entry.metadata() {
             Ok(found) if found.is_file() => {
-                let has_key = |keys: &KeySearch| keys.finds_in(&entry.path(), &Stamp::from(&found));
-                Ok(Some((Found::new(path.clone(), &found), keys.is_some_and(has_key))))
+                let sign = keys.and_then(|it| it.sign_in(&entry.path(), &Stamp::from(&found)));
+                Ok(Some((Found::new(path.clone(), &found), sign)))
             }
             // A sandbox has mounted a device over the file, such as `/dev/null`.
             Ok(_) => Ok(None),
             Err(error) => unless_gone(&entry.path(), Err(error)).map(Option::flatten),
         })?;
 
+        let signs = found.iter().zip(&files);
+        let signs = signs.filter_map(|(found, (path, _))| Some((&path[..], found.as_ref()?.1?)));
+        let with_keys = files_with_keys(&Vec::from_iter(signs));
         for (found, (path, entry)) in found.into_iter().zip(&files) {
-            match found {
-                Some((_, true)) => {
-                    self.scan.ignored.remove(path);
-                    let why = Secrecy::Credentials.reason().to_owned();
-                    self.leave_out(path, entry.path(), false, why);
-                }
-                found => self.scan.found.extend(found.map(|(found, _)| found)),
+            if with_keys.contains(&path[..]) {
+                self.scan.ignored.remove(path);
+                let why = Secrecy::Credentials.reason().to_owned();
+                self.leave_out(path, entry.path(), false, why);
+            } else {
+                self.scan.found.extend(found.map(|(found, _)| found));
             }
         }
         Ok(())

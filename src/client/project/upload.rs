@@ -197,10 +197,7 @@ impl Upload<'_> {
 
     /// Does work that may read many files to find keys.
     fn searching<T>(&self, search: impl FnOnce() -> T) -> T {
-        match self.quiet {
-            true => search(),
-            false => telling(self.progress, "listing and checking the files to send", search),
-        }
+        telling(self.progress, self.quiet, "listing and checking the files to send", search)
     }
 
     /// Does work that reads the files in a folder.
@@ -264,7 +261,7 @@ impl Upload<'_> {
             messages::list(tops),
             size(results.bytes)
         );
-        if self.progress.ask(&Question::caution(question)) != Some(false) {
+        if self.progress.ask(&Question::caution(&question)) != Some(false) {
             return Ok(());
         }
         Err(Error::usage(format!("not sent: {message}")).hint("to start without it, add --fresh"))

@@ -264,7 +264,7 @@ impl Sender<'_> {
 
     /// Does work that may read many files.
     fn slowly<T>(&self, what: &str, work: impl FnOnce() -> T) -> T {
-        if self.quiet { work() } else { telling(self.progress, what, work) }
+        telling(self.progress, self.quiet, what, work)
     }
 
     /// Refuses a job that no node fits, before its image is uploaded.

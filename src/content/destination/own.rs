@@ -138,7 +138,7 @@ impl Destination {
         self.remove_each(&files, manifest);
     }
 
-    fn is_own(&self, here: &[u8]) -> bool {
+    pub(super) fn is_own(&self, here: &[u8]) -> bool {
         self.state.lock().own.contains_key(here)
     }
 

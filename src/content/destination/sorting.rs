@@ -8,11 +8,12 @@ use rustix::fs::FileType;
 
 use super::Destination;
 use crate::content::checkpoint::{is_state, letters};
+use crate::fs::kinds::extension;
 use crate::fs::stamp::is_folder;
 use crate::model::files::{Entry, Kind, Manifest, ancestors, split};
 use crate::model::results::{NEW_BYTES_MAX, NEW_FILES_MAX};
 use crate::results::limits;
-use crate::results::scope::{Budget, Directory, Here, Scope};
+use crate::results::scope::{Budget, Directory, Here, Reason, Scope};
 
 struct Survey<'a> {
     destination: &'a Destination,
@@ -63,16 +64,30 @@ impl Destination {
 
     pub(super) fn here(&self, path: &[u8]) -> Here {
         let Some(found) = self.look(path) else { return Here::Nothing };
-        let is_file = FileType::from_raw_mode(found.st_mode).is_file();
         if is_folder(&found) {
             Here::Obstacle
         } else if self.is_unedited_download(path, &found) {
             Here::Download
-        } else if is_file && found.st_mode & 0o100 != 0 {
+        } else if self.is_executable(path) {
             Here::OwnProgram
         } else {
             Here::OwnFile
         }
+    }
+
+    fn is_executable(&self, path: &[u8]) -> bool {
+        self.look(path).is_some_and(|found| {
+            FileType::from_raw_mode(found.st_mode).is_file() && found.st_mode & 0o100 != 0
+        })
+    }
+
+    /// The programs that stay on their node, and that have arrived here while they were being
+    /// built. Such a copy cannot run, and would keep the next job from building it again.
+    pub(crate) fn unfinished_programs(&self) -> BTreeSet<Vec<u8>> {
+        let (latest, left) = self.latest();
+        let kept = left.iter().filter(|(_, reason)| **reason == Some(Reason::Code));
+        let programs = kept.filter(|(path, _)| latest.find(path).is_some_and(is_built_program));
+        programs.map(|(path, _)| path.clone()).filter(|path| self.is_own(path)).collect()
     }
 }
 
@@ -100,6 +115,7 @@ impl Directory for Survey<'_> {
 
     fn has_same(&self, entry: &Entry) -> bool {
         self.destination.holds(entry)
+            && (!is_built_program(entry) || self.destination.is_executable(&entry.path))
     }
 
     fn is_cut(&self, entry: &Entry) -> bool {
@@ -107,4 +123,9 @@ impl Directory for Survey<'_> {
         let largest = self.largest.get(&letters(&entry.path));
         largest.is_some_and(|largest| interrupted.has_cut(entry, *largest))
     }
+}
+
+/// A linker makes its output executable only after it has written it.
+fn is_built_program(Entry { path, kind, .. }: &Entry) -> bool {
+    matches!(kind, Kind::File { executable: true, .. }) && extension(path).is_empty()
 }

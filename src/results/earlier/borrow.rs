@@ -9,7 +9,8 @@ use crate::api::JobStatus;
 use crate::client::Error;
 use crate::content::Difference;
 use crate::content::checkpoint::{LARGE_FILE, LENT_FILE_MIN};
-use crate::model::files::Entry;
+use crate::fs::kinds::is_hidden;
+use crate::model::files::{Entry, ancestors};
 use crate::model::text::printable_bytes;
 use crate::results::index::IndexedJob;
 use crate::results::lending::{Lending, Listed};
@@ -32,11 +33,14 @@ impl Search<'_> {
             continues.insert(lender.job.id.clone());
         }
         if let Some(path) = conflict.or_else(|| unpulled.filter(|path| self.selection.has(path))) {
-            self.progress.message(&format!(
-                "the job starts with your {}, and not with the version of job {}",
-                printable_bytes(&path),
-                lender.id
-            ));
+            let (name, id) = (printable_bytes(&path), lender.id);
+            // The job gets a hidden file only if git does not ignore it.
+            self.progress.message(&match ancestors(&path).any(is_hidden) {
+                true => format!("the job starts without the version of {name} from job {id}"),
+                false => {
+                    format!("the job starts with your {name}, and not with the version of job {id}")
+                }
+            });
         }
         for Entry { path, .. } in &missing {
             let Some(Some(other)) = lending.sources.get(path.as_slice()) else { continue };

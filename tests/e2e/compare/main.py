@@ -26,12 +26,17 @@ etc /etc && "$@"; exit"""
 
 def play(folder: Path, seed: int, released: Path, program: Path) -> Record:
     folder.mkdir()
+    # A first `gpuvine start` locks its program, so plans that shared one would wait for each other.
+    copies = {it: shutil.copy(it, folder / f"copy-of-{it.name}") for it in {released, program}}
     player = [sys.executable, Path(__file__).with_name("player.py"), folder, str(seed)]
     limited = ["timeout", "--signal=KILL", "900", *ISOLATED, "sh", "-c", SETUP, "sh"]
     ended = subprocess.run(
-        [*limited, *player, released, program], capture_output=True, text=True, check=False
+        [*limited, *player, copies[released], copies[program]],
+        capture_output=True,
+        text=True,
+        check=False,
     )
-    for copy in folder.glob("**/bin/gpuvine*"):
+    for copy in [*folder.glob("**/bin/gpuvine*"), *copies.values()]:
         remove_folder(copy) if copy.is_dir() else copy.unlink()
     if ended.returncode:
         raise RuntimeError(f"the plan cannot be played in {folder}: {ended.stderr[-1500:]}")
@@ -88,7 +93,7 @@ def main() -> None:
         ALLOWED.clear()
     seeds = [seed for seeds in arguments.seeds for seed in seeds]
     with tempfile.TemporaryDirectory(prefix="compare-programs-", dir="/var/tmp") as folder:
-        # Each mesh links to these copies, which a build does not replace.
+        # A build does not replace these copies.
         released = shutil.copy(os.environ["GPUVINE_OLD_BIN"], Path(folder, "released"))
         program = shutil.copy(os.environ["GPUVINE_BIN"], Path(folder, "program"))
         with ThreadPoolExecutor(arguments.at_once) as pool:

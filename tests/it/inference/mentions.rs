@@ -65,6 +65,9 @@ async fn exported_variables_that_the_code_names_are_offered_or_named() {
     }
     assert!(window.run("gpuvine run -e LR=1 sh train.sh").await.contains("lr 1\n"));
 
+    let shown = window.run("TEMP=0.7 RANK=8 gpuvine run --auto sh -c 'echo [$TEMP$RANK]'").await;
+    assert!(shown.contains("[0.7]") && shown.contains("does not get RANK, "), "{shown}");
+
     let shown = window.run("gpuvine run -J a sh train.sh; env -u LR gpuvine rerun a").await;
     assert!(shown.contains("variables in your shell differ from those of job"), "{shown}");
     desk.mesh.stop().await.unwrap();
@@ -121,6 +124,14 @@ async fn a_compiled_program_is_offered_with_its_data() {
     assert!(window.run("").await.contains("tokens"));
     assert!(window.question_of("gpuvine run sh run.sh").await.contains("get build/ ("));
     assert!(window.run("").await.contains("tokens"));
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_small_file_without_an_extension_is_sent_if_a_script_names_it() {
+    let files = [(".gitignore", "text8\n"), ("text8", "words\n"), ("train.sh", "cat text8")];
+    let desk = Desk::new(&files).await;
+    desk.prints("gpuvine run --auto sh train.sh", &["words\n"]).await;
     desk.mesh.stop().await.unwrap();
 }
 

@@ -36,3 +36,14 @@ async fn an_untracked_key_is_sent_and_named() {
     desk.prints("gpuvine run -q --no-auto sh look.sh", &[named, "./.env\n"]).await;
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn samples_with_a_field_named_key_are_data() {
+    let desk = Desk::new(&[(".gitignore", "data/\n"), ("count.sh", "ls data | wc -l")]).await;
+    let fill = r#"mkdir data; echo '{"apiKey": "Dummy123"}' > data/login.json
+        for n in $(seq 30); do echo '{"key": "images_train_00100'$n'"}' > data/$n.json; done"#;
+    desk.run(fill).await;
+
+    desk.prints("gpuvine run --auto sh count.sh", &["\n30\n", "not sent: data/login.json ("]).await;
+    desk.mesh.stop().await.unwrap();
+}

@@ -143,3 +143,17 @@ async fn the_objects_of_a_large_build_do_not_block_the_next_job() {
     desk.prints("gpuvine run --auto sh build.sh", &["they are too many to pass on"]).await;
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn a_program_that_has_arrived_before_it_was_executable_is_built_again() {
+    let build = r#"[ -e build/p ] || {
+        mkdir -p build; cat /bin/echo > build/p; read go < $(cat go.txt); chmod +x build/p
+    }; build/p it runs"#;
+    let desk = Desk::new(&[(".gitignore", "build/\n"), ("build.sh", build)]).await;
+    let script = "mkfifo ../go; echo $PWD/../go > go.txt; gpuvine run --auto sh build.sh &
+        until [ -e build/p ]; do sleep 0.05; done; echo > ../go; wait $!; test ! -e build/p";
+    desk.prints(script, &["it runs", "left on the node: build/p"]).await;
+
+    desk.prints("echo /dev/null > go.txt; gpuvine run --auto sh build.sh", &["it runs"]).await;
+    desk.mesh.stop().await.unwrap();
+}

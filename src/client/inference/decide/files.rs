@@ -122,11 +122,13 @@ pub(super) fn decide(case: Case<'_>, decision: &mut Decision) {
                 decision.note(Reason { is_over_limit, ..reason });
                 continue;
             }
-            Fate::Input => copied.bytes += contents.bytes,
+            _ if answer == Some(false) => {}
             Fate::Data => data_count += 1,
-            Fate::EarlierResult | Fate::Result => {}
+            Fate::Input | Fate::EarlierResult | Fate::Result => {
+                copied.files += contents.files;
+                copied.bytes += if fate == Fate::Input { contents.bytes } else { 0 };
+            }
         }
-        copied.files += usize::from(fate != Fate::Data) * contents.files;
         // A path in a folder may have a yes that the folder lacks.
         let has_all = answer == Some(true) || !has_answer_inside(candidate, case);
         sent.extend((contents.is_folder && has_all).then_some((candidate.path.as_path(), fate)));
@@ -314,7 +316,8 @@ fn apply(candidate: &Candidate, fate: Fate, case: Case<'_>, decision: &mut Decis
             decision.files.inputs.push(place.as_os_str().as_bytes().to_vec());
         }
         if fate == Fate::Result {
-            let in_project = inside.map(|inside| case.way_up().join(inside).display().to_string());
+            let in_project =
+                inside.map(|inside| case.project.way_up().join(inside).display().to_string());
             decision.out.push(in_project.unwrap_or_else(|| name.clone()));
         }
         decision.files.included.insert(place);

@@ -49,9 +49,9 @@ pub(super) fn decide(case: Case<'_>, decision: &mut Decision) {
         decision
             .reasons
             .retain(|reason| reason.action != Action::Install || reason.addition.is_some());
-        decision.list = Some(case.way_up().join(CONDA_LIST));
+        decision.list = Some(case.project.way_up().join(CONDA_LIST));
     } else if decision.list.is_none() && has_additions {
-        decision.list = Some(case.way_up().join(PIP_LIST));
+        decision.list = Some(case.project.way_up().join(PIP_LIST));
     }
     if decision.list.is_some() {
         let versions = if listed.kind == ListKind::Lock { "" } else { " and the open versions" };

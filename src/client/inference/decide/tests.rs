@@ -1,6 +1,7 @@
 //! Decisions about made-up facts.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use super::*;
 use crate::client::inference::facts::{
@@ -131,7 +132,7 @@ fn a_yes_covers_its_path_and_what_only_jobs_have_written() {
     ];
     let consent = Consent {
         accepted: BTreeSet::from([Addition::IgnoredFiles]),
-        paths: Some([("/lab/project/data".to_owned(), true)].into()),
+        paths: [("/lab/project/data".to_owned(), true)].into(),
         ..Consent::default()
     };
     let facts = Facts { candidates, ..facts("python train.py") };

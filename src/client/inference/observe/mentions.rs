@@ -83,6 +83,10 @@ impl Mentions {
         let mut names =
             names_of(path).map(|name| self.names.get(name).copied().unwrap_or_default());
         let own = names.next().unwrap_or_default();
+        // A word such as `data` may mean anything, but a file without an extension has no other name.
+        if own == Mention::Vague && !path.ends_with('/') {
+            return Mention::Clear;
+        }
         own.max(names.max().unwrap_or_default().min(Mention::Vague))
     }
 
@@ -138,7 +142,7 @@ impl Reader<'_> {
         let now = clock::wall();
         let mut summary = Summary { key, ..Summary::default() };
         let files = search.finish();
-        let way_up: PathBuf = self.project.folder.components().map(|_| "..").collect();
+        let way_up = self.project.way_up();
         for code in &files {
             let file = Path::new(&code.name);
             let from_start = file.strip_prefix(&self.project.folder).map(Path::to_owned);
@@ -180,6 +184,9 @@ impl Reader<'_> {
             let texts = strings.filter(|_| is_program).chain((!is_program).then_some(line));
             for word in texts.flat_map(words).filter(|word| !word.is_empty()) {
                 self.add_names(word, mentions);
+                if word.starts_with('/') && !begins_path(line, word) {
+                    continue;
+                }
                 let is_outside = word.starts_with('/') || word.starts_with("../");
                 if mentions.paths.len() < PATHS_MAX
                     && (is_outside || is_script && word.contains('/'))
@@ -218,6 +225,18 @@ impl Reader<'_> {
     }
 }
 
+/// Whether a word of a line begins a path. In `${ROOT}/data` and `root + "/data"`, it continues one.
+fn begins_path(line: &str, word: &str) -> bool {
+    line.match_indices(word).any(|(at, _)| {
+        let before = &line[..at];
+        let openings = ["f\"", "f'", "r\"", "r'", "\"", "'"];
+        let before = openings.iter().find_map(|it| before.strip_suffix(it)).unwrap_or(before);
+        let last = before.chars().next_back();
+        last.is_none_or(|sign| sign.is_whitespace() || "=:,([{<>".contains(sign))
+            && !before.trim_end().ends_with('+')
+    })
+}
+
 /// Notes a path with the last option before it, or else with the name that its line sets.
 fn add_path(path: &str, line: &str, mentions: &mut Mentions) {
     let before = line.split(path).next().unwrap_or_default();
@@ -238,4 +257,19 @@ fn shortened(path: &Path) -> PathBuf {
         }
     }
     short
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_end_of_a_composed_path_is_no_absolute_path() {
+        for line in ["/data", "ls /data", "d='/data'", "open(f\"/data/{name}\")", "path: [/data]"] {
+            assert!(begins_path(line, "/data"), "{line}");
+        }
+        for line in ["${A}/data", "$(pwd)/data", "\"$A\"/data", "f'{a}/data'", "a + '/data'"] {
+            assert!(!begins_path(line, "/data"), "{line}");
+        }
+    }
 }

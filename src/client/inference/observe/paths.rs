@@ -11,7 +11,7 @@ use super::code::is_program;
 use super::mentions::Mentions;
 use super::{Depth, ends_with_shell};
 use crate::client::inference::facts::{
-    Candidate, Contents, Location, Mention, OF_DATA, OF_RESULTS, Variable,
+    Candidate, Contents, Location, Mention, OF_DATA, OF_RESULTS, Value, Variable,
 };
 use crate::client::project::outgoing::{KeySearch, Secrecy};
 use crate::client::project::outside::place_for;
@@ -81,9 +81,11 @@ impl Search<'_> {
         assignments: usize,
         exported: &[Variable],
     ) -> Vec<Candidate> {
-        let values =
-            exported.iter().filter_map(|it| Some(format!("{}={}", it.name, it.value.as_ref()?)));
-        let values: Vec<String> = values.filter(|word| !word.starts_with("PYTHONPATH=")).collect();
+        let values = exported.iter().filter_map(|Variable { name, value }| match value {
+            Value::Plain(value) if name != "PYTHONPATH" => Some(format!("{name}={value}")),
+            _ => None,
+        });
+        let values: Vec<String> = values.collect();
         let command = [&values, command].concat();
         let mut named = self.named_paths(&command, values.len() + assignments);
         self.add_paths_of_code(&command, &mut named);

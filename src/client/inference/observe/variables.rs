@@ -1,24 +1,30 @@
 //! Finds the variables that the user has exported and that the code of a job names.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use crate::client::inference::facts::Variable;
+use crate::client::inference::facts::{Value, Variable};
 use crate::client::job::JobOptions;
 use crate::client::project::Project;
 use crate::client::project::outgoing::is_secret_variable;
 use crate::fs::lexical::normalized;
 
 /// Variables that describe a machine or a login, or that a node sets for each task.
-const OF_MACHINES: &str = "_ BROWSER CC COLORTERM COLUMNS CPATH CUDA_HOME CUDA_PATH CUDA_ROOT \
-    CUDA_VISIBLE_DEVICES CURL_CA_BUNDLE CXX DISPLAY EDITOR GOPATH GOROOT HF_HOME HOME HOST \
-    HOSTNAME IFS JAVA_HOME LANG LANGUAGE LIBRARY_PATH LINES LOCAL_RANK LOGNAME MAIL MANPATH \
-    MASTER_ADDR MASTER_PORT MODULEPATH NODE_RANK OLDPWD PAGER PATH PKG_CONFIG_PATH PORT PS1 PWD \
-    PYTHONHOME RANK REQUESTS_CA_BUNDLE SHELL SHLVL TEMP TERM TMP TMPDIR TMUX TORCH_HOME USER \
-    USERNAME VIRTUAL_ENV VISUAL WORLD_SIZE";
+const OF_MACHINES: &str = "_ BROWSER COLORTERM COLUMNS CPATH CUDA_HOME CUDA_PATH CUDA_ROOT \
+    CUDA_VISIBLE_DEVICES CURL_CA_BUNDLE DISPLAY EDITOR GOPATH GOROOT HF_HOME HOME HOSTNAME IFS \
+    JAVA_HOME LANG LIBRARY_PATH LINES LOGNAME MAIL MANPATH MODULEPATH OLDPWD PAGER PATH \
+    PKG_CONFIG_PATH PS1 PWD PYTHONHOME REQUESTS_CA_BUNDLE SHELL SHLVL TERM TMPDIR TMUX TORCH_HOME \
+    USER USERNAME VIRTUAL_ENV VISUAL";
 const STARTS_OF_MACHINES: &str =
     "BASH_ CONDA_ DBUS_ DYLD_ GPUVINE_ LC_ LD_ MAMBA_ NVIDIA_ PYENV_ SLURM_ SSH_ SSL_ XDG_";
-const ENDS_OF_MACHINES: &str = "_CACHE _CACHE_DIR _IFNAME _PROXY _proxy";
+const ENDS_OF_MACHINES: &str = "_CACHE_DIR _IFNAME _PROXY _proxy";
+
+/// These describe a machine only if their value is a path: `TEMP` may be a temperature.
+const ENDS_OF_FOLDERS: &str = "TEMP TMP _CACHE";
+
+/// These may describe a machine or a task, or be a setting: `RANK` may be that of an adapter.
+const DOUBTFUL: &str = "CC CXX HOST LANGUAGE LOCAL_RANK MASTER_ADDR MASTER_PORT NODE_RANK \
+    OMP_NUM_THREADS PORT RANK WORLD_SIZE";
 
 const PYTHONPATH: &str = "PYTHONPATH";
 
@@ -40,9 +46,13 @@ pub(super) fn exported(
     for (name, value) in all.filter(|(name, _)| !is_set(name)) {
         if name == PYTHONPATH {
             let value = project.filter(|_| runs_code).and_then(|it| within_project(&value, it));
-            variables.extend(value.map(|value| Variable { name, value: Some(value) }));
-        } else if named.contains(&name) && !is_of_machine(&name) {
-            let value = Some(value).filter(|value| !is_secret_variable(&name, value));
+            variables.extend(value.map(|value| Variable { name, value: Value::Plain(value) }));
+        } else if named.contains(&name) && !is_of_machine(&name, &value) {
+            let value = match value {
+                _ if DOUBTFUL.split_whitespace().any(|known| name == known) => Value::Doubtful,
+                _ if is_secret_variable(&name, &value) => Value::Secret,
+                _ => Value::Plain(value),
+            };
             variables.push(Variable { name, value });
         }
     }
@@ -50,22 +60,22 @@ pub(super) fn exported(
     variables
 }
 
-fn is_of_machine(name: &str) -> bool {
+fn is_of_machine(name: &str, value: &str) -> bool {
     OF_MACHINES.split_whitespace().any(|known| name == known)
         || STARTS_OF_MACHINES.split(' ').any(|start| name.starts_with(start))
         || ENDS_OF_MACHINES.split(' ').any(|end| name.ends_with(end))
+        || value.starts_with('/') && ENDS_OF_FOLDERS.split(' ').any(|end| name.ends_with(end))
 }
 
 /// The folders of a search path that are in the project. A node may have the project at another
 /// path, so the way from the start of the command follows each absolute path.
 fn within_project(search_path: &str, project: &Project) -> Option<String> {
     let start = project.root.join(&project.folder);
-    let way_up: PathBuf = project.folder.components().map(|_| "..").collect();
     let mut folders = Vec::new();
     for folder in search_path.split(':').filter(|folder| !folder.is_empty()) {
         if let Ok(inside) = normalized(&start.join(folder)).strip_prefix(&project.root) {
             folders.push(folder.to_owned());
-            let way = Path::new(".").join(&way_up).join(inside);
+            let way = Path::new(".").join(project.way_up()).join(inside);
             folders.extend(folder.starts_with('/').then(|| way.display().to_string()));
         }
     }

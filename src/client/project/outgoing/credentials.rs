@@ -50,10 +50,11 @@ const SURE_SIGNS: [&str; 6] = [
     "hooks.slack.com/services/T",
 ];
 
-/// Parts of the names of secret settings, and of secret variables.
+/// Parts of the names of secret settings. Parts, words and ends of words in secret variables.
 const IN_SETTINGS: [&str; 5] = ["key", "pass", "pwd", "secret", "token"];
 const IN_VARIABLES: &str = "apikey bearer credential passc passp passw secret token webhook";
-const WORDS_OF_VARIABLES: &str = "auth cookie creds dsn jwt key keys pass pat private pw pwd salt";
+const WORDS_OF_VARIABLES: &str = "auth cookie creds dsn jwt pat private pw salt";
+const ENDS_IN_VARIABLES: [&str; 4] = ["key", "keys", "pass", "pwd"];
 
 /// A word of this length is probably random.
 const RANDOM_MIN: usize = 16;
@@ -82,8 +83,12 @@ pub(super) fn has_name_of_one(name: &[u8], is_folder: bool) -> bool {
 /// Judges an environment variable by its name and by its value.
 pub(in crate::client) fn is_secret_variable(name: &str, value: &str) -> bool {
     let plain = name.to_lowercase().replace("tokeniz", "").replace("tokens", "");
+    let is_telling = |word: &[u8]| {
+        is_among(word, WORDS_OF_VARIABLES)
+            || ENDS_IN_VARIABLES.iter().any(|end| word.ends_with(end.as_bytes()))
+    };
     let has_its_name = IN_VARIABLES.split(' ').any(|part| plain.contains(part))
-        || words(name.as_bytes()).any(|word| is_among(word, WORDS_OF_VARIABLES));
+        || words(plain.as_bytes()).any(is_telling);
     let is_switch = value.is_empty() || is_among(value.as_bytes(), "0 1 false no off on true yes");
     let mut parts = value.as_bytes().split(|byte| !byte.is_ascii_alphanumeric());
     has_its_name && !is_switch
@@ -91,16 +96,21 @@ pub(in crate::client) fn is_secret_variable(name: &str, value: &str) -> bool {
         || parts.any(|part| part.len() > RANDOM_MIN + 4 && has_digit_and_letter(part))
 }
 
+/// How surely a file has credentials.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::client) enum Sign {
+    /// A sample of a data set may look the same, with its `key` or its checksum.
+    Weak,
+    Strong,
+}
+
 /// Blocks.
-pub(super) fn are_in(path: &Path) -> bool {
-    let Some(size) = path.metadata().ok().filter(std::fs::Metadata::is_file).map(|it| it.len())
-    else {
-        return false;
-    };
-    let Ok(mut file) = File::open(path).map(BufReader::new) else { return false };
+pub(super) fn sign_in(path: &Path) -> Option<Sign> {
+    let size = path.metadata().ok().filter(std::fs::Metadata::is_file)?.len();
+    let mut file = File::open(path).map(BufReader::new).ok()?;
     let format = extension(path.as_os_str().as_bytes());
     if size > SMALL_MAX && !file.fill_buf().is_ok_and(is_text) {
-        return false;
+        return None;
     }
 
     let mut search = Search {
@@ -115,13 +125,16 @@ pub(super) fn are_in(path: &Path) -> bool {
         if part.contains(&0) {
             part.retain(|byte| !matches!(byte, 0 | 0xfe | 0xff));
         }
-        if search.finds_in(&part) || size <= SMALL_MAX && is_bare_key(part.trim_ascii()) {
-            return true;
+        if search.finds_in(&part) {
+            return Some(Sign::Strong);
+        }
+        if size <= SMALL_MAX && is_bare_key(part.trim_ascii()) {
+            return Some(Sign::Weak);
         }
         part.clear();
     }
     // Each record of a data set may have a `token`.
-    (1..=2).contains(&search.plain_keys)
+    (1..=2).contains(&search.plain_keys).then_some(Sign::Weak)
 }
 
 fn is_text(start: &[u8]) -> bool {
@@ -139,7 +152,7 @@ struct Search {
     /// A collection of texts has sentences such as `password: unknown`.
     is_data_set: bool,
     needs_quotes: bool,
-    /// How many settings with the plain name `key` or `token` have a random value.
+    /// How many settings with the plain name `key` or `token` have a long value.
     plain_keys: usize,
 }
 
@@ -258,7 +271,7 @@ mod tests {
     fn has_key(name: &str, text: &str) -> bool {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join(name), text).unwrap();
-        are_in(&folder.path().join(name))
+        sign_in(&folder.path().join(name)).is_some()
     }
 
     fn are_in_text(text: &str) -> bool {
@@ -283,6 +296,8 @@ mod tests {
         for (name, value, expected) in [
             ("WANDB_API_KEY", "x", true),
             ("PGPASSWORD", "1234", true),
+            ("SSHPASS", "hunter2", true),
+            ("ACCESSKEY", "abc", true),
             ("PASSPHRASE", "two words", true),
             ("DATABASE_URL", "postgres://ada:x@db/lab", true),
             ("NEPTUNE", "q8Zr2LmX0pTa7YwVb3KdN5sE", true),

@@ -1,17 +1,17 @@
 //! Reads files to find credentials, and remembers the files that have none.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::OnceLock;
 
 use parking_lot::Mutex;
 
-use super::credentials;
+use super::credentials::{self, Sign};
 use crate::client::project::cache::{Cache, Version, version};
 use crate::clock;
 use crate::content::hash;
-use crate::fs::kinds::is_binary_data;
+use crate::fs::kinds::{extension, is_binary_data};
 use crate::fs::stamp::Stamp;
 
 /// A search that has read less is not worth a file. Each file counts as a block at least.
@@ -20,6 +20,9 @@ const BLOCK: u64 = 4_096;
 
 /// So many versions stay although a search has not met them. Other searches share the file.
 const UNSEEN_MAX: usize = 100_000;
+
+/// Nobody keeps so many keys in files of one kind.
+const SAMPLES_MIN: usize = 10;
 
 /// The search in one project or data set. All methods block, and so does dropping it.
 pub(in crate::client) struct KeySearch {
@@ -38,24 +41,25 @@ impl KeySearch {
         Self { name, known: OnceLock::new(), clean: Mutex::default() }
     }
 
-    /// The same as [`Self::finds_in`], for a path that may be a link, or no file.
+    /// Whether a single path, which may be a link, probably has a key, a token or a password.
     pub(in crate::client) fn finds_at(&self, path: &Path) -> bool {
-        path.metadata().is_ok_and(|it| it.is_file() && self.finds_in(path, &Stamp::from(&it)))
+        let found = path.metadata().ok().filter(std::fs::Metadata::is_file);
+        found.and_then(|found| self.sign_in(path, &Stamp::from(&found))).is_some()
     }
 
-    /// Whether a file with this stamp probably has a key, a token or a password.
-    pub(in crate::client) fn finds_in(&self, file: &Path, stamp: &Stamp) -> bool {
+    /// What one of many files has. [`files_with_keys`] judges them together.
+    pub(in crate::client) fn sign_in(&self, file: &Path, stamp: &Stamp) -> Option<Sign> {
         let path = file.as_os_str().as_bytes();
         let version = version(path, stamp);
         let mut read = 0;
         if !self.known().contains(&version) {
             if is_binary_data(path) {
-                return false;
+                return None;
             }
             let is_settled = stamp.is_settled(clock::wall());
-            let has_key = credentials::are_in(file);
-            if has_key || !is_settled {
-                return has_key;
+            let sign = credentials::sign_in(file);
+            if sign.is_some() || !is_settled {
+                return sign;
             }
             read = stamp.size.max(BLOCK);
         }
@@ -63,7 +67,7 @@ impl KeySearch {
         let (versions, bytes) = &mut *self.clean.lock();
         versions.push(version);
         *bytes = bytes.saturating_add(read);
-        false
+        None
     }
 
     fn known(&self) -> &HashSet<Version> {
@@ -72,6 +76,18 @@ impl KeySearch {
             bytes.as_chunks().0.iter().copied().collect()
         })
     }
+}
+
+/// The files that probably have keys. Many files of one kind with a weak sign are samples.
+pub(in crate::client) fn files_with_keys<'a>(signs: &[(&'a [u8], Sign)]) -> HashSet<&'a [u8]> {
+    let kind = |path: &'a [u8]| (path.split(|byte| *byte == b'/').count(), extension(path));
+    let mut counts: HashMap<_, usize> = HashMap::new();
+    for (path, _) in signs.iter().filter(|(_, sign)| *sign == Sign::Weak) {
+        *counts.entry(kind(path)).or_default() += 1;
+    }
+    let is_sample = |path| counts.get(&kind(path)).is_some_and(|count| *count >= SAMPLES_MIN);
+    let keys = signs.iter().filter(|(path, sign)| *sign == Sign::Strong || !is_sample(path));
+    keys.map(|(path, _)| *path).collect()
 }
 
 impl Drop for KeySearch {

@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use super::{Scan, What};
-use crate::client::project::outgoing::{KeySearch, has_name_of_key};
+use crate::client::project::outgoing::{KeySearch, Sign, files_with_keys, has_name_of_key};
 use crate::client::project::rules::Tracked;
 use crate::content::map_parallel;
 use crate::fs::kinds::is_binary_data;
@@ -72,14 +72,17 @@ impl Scan {
                     || !tracked.has(&root.join(OsStr::from_bytes(path))))
         };
         let files: Vec<_> = self.stamps().filter(is_read).collect();
-        let Ok(suspects) = map_parallel(&files, |(), _, (path, stamp)| {
-            let file = root.join(OsStr::from_bytes(path));
-            let is_suspect = keys.finds_in(&file, stamp) || has_name_of_key(path);
-            Ok::<_, Infallible>(is_suspect.then_some((*path, file)))
+        let at = |path: &[u8]| root.join(OsStr::from_bytes(path));
+        let Ok(signs) = map_parallel(&files, |(), _, (path, stamp)| {
+            let by_name = has_name_of_key(path).then_some(Sign::Strong);
+            let sign = by_name.or_else(|| keys.sign_in(&at(path), stamp));
+            Ok::<_, Infallible>(sign.map(|sign| (*path, sign)))
         });
 
-        let untracked = suspects.into_iter().flatten().filter(|(_, file)| !tracked.has(file));
-        untracked.map(|(path, _)| String::from_utf8_lossy(path).into_owned()).collect()
+        let suspects = files_with_keys(&Vec::from_iter(signs.into_iter().flatten()));
+        let untracked =
+            BTreeSet::from_iter(suspects).into_iter().filter(|it| !tracked.has(&at(it)));
+        untracked.map(|path| String::from_utf8_lossy(path).into_owned()).collect()
     }
 
     /// The stamp of a file or a link that is sent.

@@ -13,7 +13,8 @@ use crate::runtime::storage::needs::Needs;
 use crate::runtime::storage::removal::{Cause, Permit, Stored, StoredKind, Worth};
 use crate::runtime::storage::task_files::TaskFiles;
 
-/// This file of the state folder exists once `keep_undelivered_for` applies to shared paths.
+/// Earlier versions have kept shared paths for ever, so `keep_undelivered_for` counts at most from
+/// the time of this file in the state folder.
 const PATHS_EXPIRE: &str = "paths-expire";
 
 /// A cache, a home, data or a shared path. All methods block.
@@ -26,13 +27,19 @@ pub(crate) struct UserFolder {
     /// The id of a shared path.
     pub(crate) shared: Option<JobId>,
     needs: Arc<Needs>,
+    /// The file [`PATHS_EXPIRE`].
+    expiry_mark: PathBuf,
 }
 
 impl TaskFiles {
     /// Applies `keep_undelivered_for` to shared paths. Blocks.
     pub(super) fn remove_expired_paths(&self, time: Duration, now: WallTime) {
-        if self.begin_expiry(time, now).is_err() {
-            return;
+        let mark = self.root.with_file_name(PATHS_EXPIRE);
+        if !mark.exists() {
+            self.warn_of_expiry(time, now);
+            let since = std::time::UNIX_EPOCH + Duration::from_millis(now.0);
+            let created = File::create(&mark).and_then(|file| file.set_modified(since));
+            best_effort::log("create", &mark, created);
         }
         for folder in self.user_folders() {
             if folder.expires_after(time, now) == Some(now) {
@@ -41,15 +48,8 @@ impl TaskFiles {
         }
     }
 
-    /// Earlier versions have kept shared paths for ever, so their time counts from the upgrade.
-    fn begin_expiry(&self, time: Duration, now: WallTime) -> io::Result<()> {
-        let mark = self.root.with_file_name(PATHS_EXPIRE);
-        if mark.exists() {
-            return Ok(());
-        }
+    fn warn_of_expiry(&self, time: Duration, now: WallTime) {
         for folder in self.user_folders().filter(|it| it.expires_after(time, now).is_some()) {
-            let since = std::time::UNIX_EPOCH + Duration::from_millis(now.0);
-            File::open(&folder.path)?.set_modified(since)?;
             tracing::warn!(
                 user = folder.user,
                 path = %folder.path.display(),
@@ -57,7 +57,6 @@ impl TaskFiles {
                 "keep_undelivered_for will remove this shared path, which may be the only copy"
             );
         }
-        File::create(mark).map(drop)
     }
 
     /// Blocks.
@@ -76,7 +75,8 @@ impl TaskFiles {
             };
             let shared = name.strip_prefix(LIVE).and_then(|id| id.parse().ok());
             let user = label.unwrap_or_default().user;
-            UserFolder { path, user, kind, shared, needs: Arc::clone(&self.needs) }
+            let expiry_mark = self.root.with_file_name(PATHS_EXPIRE);
+            UserFolder { path, user, kind, shared, needs: Arc::clone(&self.needs), expiry_mark }
         })
     }
 }
@@ -113,7 +113,9 @@ impl UserFolder {
         let folder = self.lock()?;
         // A child process that is being started would keep the lock after the file is closed.
         folder.unlock().ok()?;
-        let left = time.saturating_sub(unused_for(&folder, now).ok()?);
+        let counted = File::open(&self.expiry_mark).and_then(|mark| unused_for(&mark, now));
+        let unused = unused_for(&folder, now).ok()?.min(counted.unwrap_or_default());
+        let left = time.saturating_sub(unused);
         Some(WallTime(now.0.saturating_add(left.as_millis() as u64)))
     }
 
