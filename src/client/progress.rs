@@ -67,7 +67,7 @@ impl Question {
         Self { text, default: true, within: OPTIONAL_WITHIN }
     }
 
-    /// Enter means no. Without an answer, the command does what it does in a script, as after a yes.
+    /// Enter means no. Without an answer, the command goes on as after a yes, like in a script.
     pub(crate) fn caution(text: &str) -> Self {
         let text = format!("{text} (yes after {} s)", OPTIONAL_WITHIN.as_secs());
         Self { text, default: false, within: OPTIONAL_WITHIN }

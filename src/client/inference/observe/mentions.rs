@@ -83,7 +83,7 @@ impl Mentions {
         let mut names =
             names_of(path).map(|name| self.names.get(name).copied().unwrap_or_default());
         let own = names.next().unwrap_or_default();
-        // A word such as `data` may mean anything, but a file without an extension has no other name.
+        // A plain word may mean anything, but a file without an extension has no other name.
         if own == Mention::Vague && !path.ends_with('/') {
             return Mention::Clear;
         }
