@@ -161,7 +161,7 @@ impl Delivered {
     /// For the results of a whole job. `None` unless the job has run and ended.
     pub(crate) fn of(job: &JobView) -> Option<Self> {
         let has_one_node = job.earlier.is_empty() && job.gang.is_none() && job.array.is_none();
-        let node = job.node.clone().filter(|_| has_one_node);
+        let node = if has_one_node { job.node.clone() } else { None };
         (job.state.is_ended() && job.batch.is_none() && (node.is_some() || !has_one_node))
             .then(|| Self { ids: vec![job.id.clone()], node, ..Self::default() })
     }

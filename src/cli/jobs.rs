@@ -119,7 +119,8 @@ pub(super) fn name(job: &JobView) -> &str {
 /// Why the job waits or how it ended, how long it ran, where its results are, which notification
 /// has failed, and when its files were removed.
 fn reason(job: &JobView) -> String {
-    let (results, ended) = (arrival::describe(job), job.ended.as_deref());
+    let results = arrival::describe(job);
+    let ended = job.ended.as_deref();
     let ended = ended.and_then(|ended| ended.parse::<WallTime>().ok());
     // A lost job may have ended long before that was noticed.
     let is_known = job.array.is_none() && job.state != JobStatus::Lost;

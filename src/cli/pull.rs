@@ -294,7 +294,9 @@ impl Pull<'_> {
                 ));
             }
         }
-        if let Some(to) = self.to.filter(|_| self.service.is_some()) {
+        if let Some(to) = self.to
+            && self.service.is_some()
+        {
             others.iter().try_for_each(|it| backup::check_directory(to, it, job, self.client))?;
         }
         for shared in others {

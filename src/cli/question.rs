@@ -71,7 +71,8 @@ fn read_answer(of_enter: bool) -> Option<bool> {
 
 /// Waits for a line, or for the end of the input.
 fn has_input(within: Duration) -> bool {
-    let (input, give_up_at) = (io::stdin(), clock::now() + within);
+    let input = io::stdin();
+    let give_up_at = clock::now() + within;
     loop {
         let left = Timespec::try_from(give_up_at.since(clock::now())).unwrap_or_default();
         match poll(&mut [PollFd::new(&input, PollFlags::IN)], Some(&left)) {

@@ -131,7 +131,8 @@ async fn find_all(
     client: &Client,
     printer: &Printer,
 ) -> Result<Vec<(Client, JobView)>, ClientError> {
-    let (mut found, mut errors) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut errors = Vec::new();
     for job in join_all(args.jobs.iter().map(|typed| find(client, typed))).await {
         match job {
             Ok(job) => found.push(job),

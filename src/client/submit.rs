@@ -242,7 +242,9 @@ impl Sender<'_> {
     pub(crate) async fn send_files(&self, draft: Draft) -> Result<Ready, Error> {
         let Draft { mut submit, options, start, others, mut scan, mut submission, .. } = draft;
         let command = &options.command;
-        let (project, data, results) = (start.project(), start.data(), start.results().cloned());
+        let project = start.project();
+        let data = start.data();
+        let results = start.results().cloned();
         let resumed =
             Box::pin(Resumed::find(&start, self.client, self.progress, self.quiet)).await?;
         if project.is_some_and(|project| index_of(&project.root).version() != draft.index_version) {
@@ -283,13 +285,8 @@ impl Sender<'_> {
                 task.venv = draft.venv.as_deref().map(bytes);
                 if let Some(list) = &packages {
                     packages::tell_neighbours(list, project, data, self.progress);
-                    packages::tell_left_out(
-                        list,
-                        options.deps.as_deref(),
-                        project,
-                        &sent.manifest,
-                        upload,
-                    );
+                    let deps = options.deps.as_deref();
+                    packages::tell_left_out(list, deps, project, &sent.manifest, upload);
                 }
             }
             submit.add_options(&task);
@@ -303,7 +300,7 @@ impl Sender<'_> {
             let planner = Planner { upload, project, others, is_fresh: options.fresh };
             held = Box::pin(planner.finish(&mut submit, results.as_ref(), &sent.manifest)).await?;
         }
-        let new_files = project.filter(|_| draft.brings_new_files);
+        let new_files = if draft.brings_new_files { project } else { None };
         let new_files = new_files.and_then(|project| new_files_of(&mut submit, project));
         let expected = match (&results, &new_files) {
             (Some(results), _) => {
@@ -321,7 +318,7 @@ impl Sender<'_> {
         if let Some(results) = &results {
             add_results(&mut submit, results);
         }
-        let results = results.or(new_files).filter(|_| !submit.detached);
+        let results = if submit.detached { None } else { results.or(new_files) };
         let repository = project.and_then(repository_of);
         if submit.files.is_none() {
             // Without a daemon, the submission would say that it waits for the nodes.

@@ -66,7 +66,8 @@ impl Latest<'_> {
             if let Some((folder, before)) = folder_of(path).zip(*modified)
                 && !removed.contains(path)
             {
-                let now = self.manifest.find(path).and_then(|it| it.modified).unwrap_or(before);
+                let now =
+                    self.manifest.find(path).and_then(|entry| entry.modified).unwrap_or(before);
                 folders.entry(folder).or_default().push(Overwritten { path, before, now });
             }
         }

@@ -391,7 +391,10 @@ fn order_change_times(manifest: &Manifest, made: &mut [Made], top: &Path) -> io:
     if let Some(last) = older.map(&mut touch).collect::<io::Result<Vec<_>>>()?.into_iter().max() {
         wait_for_tick(top, last);
     }
-    siblings.values().filter_map(|indexes| indexes.last()).try_for_each(|it| touch(it).map(drop))
+    siblings
+        .values()
+        .filter_map(|indexes| indexes.last())
+        .try_for_each(|index| touch(index).map(drop))
 }
 
 /// Waits until the clock of a folder's file system is past this time. Before that, `cp -p` could

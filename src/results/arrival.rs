@@ -46,7 +46,8 @@ pub(super) fn has_rebooted(indexed: &IndexedJob) -> bool {
 }
 
 fn has_downloader(indexed: &IndexedJob) -> bool {
-    !has_rebooted(indexed) && indexed.downloader.as_ref().is_some_and(|it| is_running(it.1))
+    !has_rebooted(indexed)
+        && indexed.downloader.as_ref().is_some_and(|downloader| is_running(downloader.1))
 }
 
 /// What a view says about the results of a job. Blocks.

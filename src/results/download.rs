@@ -198,7 +198,9 @@ impl Download {
                 confirm(Delivered::of(job), &received.account, home).await;
             }
         }
-        if let Some(index) = self.index.as_ref().filter(|_| !received.lacks_part) {
+        if let Some(index) = &self.index
+            && !received.lacks_part
+        {
             index.set_account(&job.id, &received.account);
         }
         Ok(received)
@@ -226,7 +228,8 @@ impl Download {
                 Error { error: Code::NoResults.error(told), ..failure }.hint(hint)
             })?;
 
-        if let Some(why) = why_all_is_missing(&fetched.1).filter(|_| job.gang.is_some())
+        if job.gang.is_some()
+            && let Some(why) = why_all_is_missing(&fetched.1)
             && home.is_any_node_away(job).await
         {
             let told = format!("not all results are here: {}", printable(why));

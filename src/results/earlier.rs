@@ -131,7 +131,7 @@ impl Resumed {
                 needed.push(lender);
             }
         }
-        if let Some((last, earlier)) = needed.split_last().filter(|_| !quiet) {
+        if !quiet && let Some((last, earlier)) = needed.split_last() {
             let more = if earlier.is_empty() { "" } else { ", and with those of earlier jobs" };
             progress.message(&format!(
                 "the job starts with the results of job {} from {}{more}",
@@ -153,8 +153,8 @@ impl Resumed {
     ) -> Result<Expected, Error> {
         let mut lent = self.lending.plan(&sent.manifest, &sent.results.excluded);
         let is_too_long = |lent: &Lent| path_bytes(lent) > PATH_BYTES_MAX / KEEPING_CODE_MAX / 2;
-        for Lent { job, .. } in
-            lent.extract_if(.., |it| self.lending.is_optional(it.job) && is_too_long(it))
+        for Lent { job, .. } in lent
+            .extract_if(.., |listed| self.lending.is_optional(listed.job) && is_too_long(listed))
         {
             progress.message(&format!(
                 "the job starts without the files that job {job} has left on its node: they are too \
@@ -174,7 +174,8 @@ impl Resumed {
             let selection =
                 Selection::new(&results.wanted.patterns).map_err(std::io::Error::other)?;
             let named = sent.manifest.entries.iter().filter(|entry| selection.has(&entry.path));
-            let given = named.filter_map(|it| Some((it.path.clone(), it.kind.content()?.0)));
+            let given =
+                named.filter_map(|entry| Some((entry.path.clone(), entry.kind.content()?.0)));
             self.job.given = given.collect();
         }
         submit.details.infers_results = self.job.is_inferred;
@@ -199,7 +200,7 @@ impl Search<'_> {
         let mut pause = std::time::Duration::ZERO;
         while let Some(first) = actions.iter().position(|action| *action == Action::Wait) {
             let what = format!("getting the results of job {}", jobs[first].indexed.id);
-            let waiting = jobs.iter_mut().zip(&actions).filter(|it| *it.1 == Action::Wait);
+            let waiting = jobs.iter_mut().zip(&actions).filter(|pair| *pair.1 == Action::Wait);
             let observe = async {
                 tokio::time::sleep(std::mem::replace(&mut pause, TRY_AGAIN)).await;
                 try_join_all(waiting.map(|(job, _)| self.observe(job))).await
@@ -278,7 +279,7 @@ impl Search<'_> {
         if received.lacks_part {
             self.index.give_up(&job.id);
         }
-        Ok(lender.filter(|_| !received.account.kept.is_empty()))
+        Ok(if received.account.kept.is_empty() { None } else { lender })
     }
 }
 

@@ -47,7 +47,7 @@ pub(crate) fn has_only_unasked(folder: &Path) -> bool {
             let common = unasked.get(Bytes::new(&key(entry.path())));
             entry.metadata().is_ok_and(|found| {
                 found.is_dir()
-                    || common.is_some_and(|it| it.is_at(entry.path(), Stamp::from(&found)))
+                    || common.is_some_and(|common| common.is_at(entry.path(), Stamp::from(&found)))
             })
         };
         let mut entries = ignore::WalkBuilder::new(&folder).standard_filters(false).build();

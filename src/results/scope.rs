@@ -205,7 +205,7 @@ impl<'a> Sorter<'a> {
     fn keep_groups(&self, budget: Budget, left: &mut Left) {
         let mut groups = BTreeMap::<_, Group<'_>>::new();
         let parents: BTreeSet<_> =
-            self.results.entries.iter().map(|it| split(&it.path).0).collect();
+            self.results.entries.iter().map(|entry| split(&entry.path).0).collect();
         for entry @ Entry { path, kind, .. } in &self.results.entries {
             if parents.contains(path.as_slice()) {
                 continue;
@@ -218,7 +218,8 @@ impl<'a> Sorter<'a> {
                     group.reason = group
                         .reason
                         .or_else(|| self.directory.is_cut(entry).then_some(Reason::Cut));
-                    group.bytes = group.bytes.saturating_add(kind.content().map_or(0, |it| it.1));
+                    group.bytes =
+                        group.bytes.saturating_add(kind.content().map_or(0, |content| content.1));
                     group.paths.push(path);
                 }
             }

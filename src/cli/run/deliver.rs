@@ -209,8 +209,9 @@ async fn deliver(
     if let Some(shared) = shared? {
         received.add(Received { has_some: true, ..shared });
     }
-    let summary =
-        download.summary(&received).map(|it| format!("{it} in {}", results.root.display()));
+    let summary = download
+        .summary(&received)
+        .map(|summary| format!("{summary} in {}", results.root.display()));
     let lines: Vec<String> =
         summary.into_iter().chain(download.stored_notes(&received, &job.id)).collect();
     Ok(End::Arrived(lines.join("; "), received.is_all))

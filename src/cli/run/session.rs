@@ -319,7 +319,8 @@ impl<'a> Session<'a> {
     /// Returns an exit code if the program should end now.
     async fn detach(&mut self, job: String, signal: u8) -> Result<Option<Exit>, Failure> {
         if signal == 2 && self.printer.can_ask() {
-            let (printer, question) = (*self.printer, format!("cancel job {job}?"));
+            let printer = *self.printer;
+            let question = format!("cancel job {job}?");
             let answer = spawn::blocking(move || printer.ask(&Question::required(question)));
             let answer = tokio::select! {
                 answer = answer => answer.ok().flatten(),

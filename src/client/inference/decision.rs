@@ -129,7 +129,8 @@ impl Decision {
 
     /// Whether the user's environment has packages that `--auto` would add.
     pub(in crate::client) fn lacks_packages(&self) -> bool {
-        let mut missing = self.reasons.iter().filter(|it| !it.is_applied && it.is_needed);
+        let mut missing =
+            self.reasons.iter().filter(|reason| !reason.is_applied && reason.is_needed);
         missing.any(|reason| reason.addition == Some(Addition::Packages))
     }
 }

@@ -91,13 +91,16 @@ pub(in crate::client) fn observe(
         return Ok(Observed { facts, scan: Some(scan) });
     }
 
-    let runs_code = needs.runs_code || code.first().is_some_and(|it| it.runs_program(project));
+    let runs_code =
+        needs.runs_code || code.first().is_some_and(|command| command.runs_program(project));
     facts.variables = variables::exported(&mentions.variables, options, Some(project), runs_code);
     let words = words_of(options.assignments.iter().chain(command));
     if runs_code {
         let results = index_of(&project.root).larger_than(0);
         let written = results.iter().map(|(path, _)| path.as_slice()).collect();
-        let (scan, mentions, keys) = (&scan, &mentions, KeySearch::of(&project.root));
+        let scan = &scan;
+        let mentions = &mentions;
+        let keys = KeySearch::of(&project.root);
         let builds = code.iter().any(Code::builds);
         let search =
             paths::Search { project, named, scan, mentions, builds, keys: &keys, written, depth };

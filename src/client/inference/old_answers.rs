@@ -43,8 +43,10 @@ pub(in crate::client) fn adopt(consent: &mut Consent, facts: &Facts, options: &J
         let contents = candidate.contents.map(|now| Contents { has_data: has_data(now), ..now });
         Candidate { option, contents, mention: Mention::None, ..candidate.clone() }
     };
-    let inside = facts.candidates.iter().filter(|it| it.location != Location::Outside);
-    let candidates = inside.filter(|it| has_existed(&it.path, last)).map(as_then).collect();
+    let inside =
+        facts.candidates.iter().filter(|candidate| candidate.location != Location::Outside);
+    let candidates =
+        inside.filter(|candidate| has_existed(&candidate.path, last)).map(as_then).collect();
     let all = Consent { is_for_all: true, ..Consent::default() };
     let decision = decide(&Facts { candidates, ..facts.clone() }, options, &all);
     for reason in &decision.reasons {
@@ -81,7 +83,9 @@ fn has_had_data(path: &Path, time: i128) -> bool {
     let mut open = vec![path.to_owned()];
     while let Some(next) = open.pop() {
         if next.is_dir() && (next == path || !next.is_symlink()) {
-            open.extend(fs::read_dir(next).into_iter().flatten().flatten().map(|it| it.path()));
+            open.extend(
+                fs::read_dir(next).into_iter().flatten().flatten().map(|entry| entry.path()),
+            );
         } else if is_data(next.as_os_str().as_bytes()) && has_existed(&next, time) {
             return true;
         }
@@ -93,7 +97,8 @@ fn has_had_data(path: &Path, time: i128) -> bool {
 fn has_existed(path: &Path, time: i128) -> bool {
     let Ok(found) = path.symlink_metadata() else { return false };
     let stamp = Stamp::from(&found);
-    let birth = found.created().ok().and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
+    let birth =
+        found.created().ok().and_then(|birth| birth.duration_since(std::time::UNIX_EPOCH).ok());
     let is_older = birth.is_some_and(|birth| birth.as_nanos().cast_signed() <= time);
     stamp.changed <= time || is_older && stamp.modified == stamp.changed
 }

@@ -48,7 +48,9 @@ fn open<'a>(decision: &'a Decision, consent: &Consent) -> Vec<&'a Reason> {
 
 fn record(reason: &Reason, answer: bool, consent: &mut Consent) {
     reason.items.iter().for_each(|item| consent.record(item, answer));
-    let Some(addition) = reason.addition.filter(|it| *it != Addition::Variables) else { return };
+    let Some(addition) = reason.addition.filter(|kind| *kind != Addition::Variables) else {
+        return;
+    };
     if !answer {
         // A no to a further path does not take back an earlier yes.
         if !consent.allows(addition) {
@@ -69,7 +71,9 @@ fn record(reason: &Reason, answer: bool, consent: &mut Consent) {
 
 /// The question. It names every path and every variable that a yes would cover.
 fn sentence(offered: &[&Reason]) -> String {
-    let (mut packages, mut gets, mut places) = (Vec::new(), Vec::new(), Vec::new());
+    let mut packages = Vec::new();
+    let mut gets = Vec::new();
+    let mut places = Vec::new();
     for reason in offered {
         let names = reason.names.iter();
         match reason.action {
@@ -169,7 +173,8 @@ pub(in crate::client) fn tell_missing(
 
     let [plain, secret] = [&decision.withheld_variables, &decision.secret_variables];
     if let Some(first) = plain.first() {
-        let (names, option) = (plain.join(", "), ShellCommand::new("-e").arg(first));
+        let names = plain.join(", ");
+        let option = ShellCommand::new("-e").arg(first);
         progress.message(&format!(
             "the job does not get {names}, which you have exported and the code names; to pass a \
              variable: {option}"

@@ -154,7 +154,7 @@ impl Registry {
 
     pub(crate) fn has_pulled_any(&self) -> bool {
         let mut files = fs::read_dir(&self.folder).into_iter().flatten().flatten();
-        files.any(|file| file.path().extension().is_some_and(|it| it == PULLED))
+        files.any(|file| file.path().extension().is_some_and(|end| end == PULLED))
     }
 
     /// Waits until no other process adds a record, or brings a path home.
@@ -236,7 +236,8 @@ impl Registry {
             is_file && (knows_arrivals || is_edited(entry))
         });
         let destination = self.download(record)?.guarded(&Origin::default());
-        let file = files.map(|it| it.path.as_slice()).find(|path| destination.has_changed(path));
+        let file =
+            files.map(|entry| entry.path.as_slice()).find(|path| destination.has_changed(path));
         // Only its folder shows that a file was deleted.
         let has_lost = |it: &&Entry| knows_arrivals && it.kind == Kind::Folder && is_edited(it);
         Ok(file.or_else(|| Some(inside.find(has_lost)?.path.as_slice())).map(printable_bytes))

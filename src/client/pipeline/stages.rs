@@ -148,7 +148,9 @@ impl Stages {
         let files = EarlierStage {
             job: job.id.clone(),
             results: patterns_of(job, root, folder),
-            data: option_values(job, "--data=").flat_map(|it| pattern(it, root, folder)).collect(),
+            data: option_values(job, "--data=")
+                .flat_map(|value| pattern(value, root, folder))
+                .collect(),
             is_inferred: job.details.infers_results,
             is_here,
             is_coming: is_on_way && !is_foreign,

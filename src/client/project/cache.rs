@@ -17,7 +17,8 @@ use crate::model::time::Duration;
 pub(super) type Version = [u8; 32];
 
 pub(super) fn version(path: &[u8], Stamp { size, inode, modified, changed }: &Stamp) -> Version {
-    let (size, inode) = (size.to_le_bytes(), inode.to_le_bytes());
+    let size = size.to_le_bytes();
+    let inode = inode.to_le_bytes();
     hash(&[&size, &inode, &modified.to_le_bytes()[..], &changed.to_le_bytes(), path].concat()).0
 }
 

@@ -284,10 +284,11 @@ impl<'a> Search<'a> {
 
     /// Looks at the files that were listed, and adds those that are still there.
     fn add_files(&mut self) -> Result<(), Error> {
-        let (files, keys) = (std::mem::take(&mut self.files), self.keys.as_ref());
+        let files = std::mem::take(&mut self.files);
+        let keys = self.keys.as_ref();
         let found = map_parallel(&files, |(), _, (path, entry)| match entry.metadata() {
             Ok(found) if found.is_file() => {
-                let sign = keys.and_then(|it| it.sign_in(&entry.path(), &Stamp::from(&found)));
+                let sign = keys.and_then(|keys| keys.sign_in(&entry.path(), &Stamp::from(&found)));
                 Ok(Some((Found::new(path.clone(), &found), sign)))
             }
             // A sandbox has mounted a device over the file, such as `/dev/null`.

@@ -366,7 +366,8 @@ pub(in crate::client) fn receipt(
     let keys = left.extract_if(.., |(_, entry)| entry.why == Secrecy::Credentials.reason());
     let keys: Vec<String> = keys.map(|(_, entry)| entry.path.clone()).collect();
     let paths: BTreeSet<_> = left.iter().map(|(_, it)| &it.path).collect();
-    let (fact, is_unchanged) = (format!("{all} {paths:?}"), sent == 0 && !is_lent);
+    let fact = format!("{all} {paths:?}");
+    let is_unchanged = sent == 0 && !is_lent;
     let name =
         |(_, it): &(u64, &LeftOut)| format!("{} ({})", printable(&it.path), printable(&it.why));
     let (largest, rest) = left.split_at(NAMED.min(left.len()));

@@ -28,7 +28,7 @@ impl Collected {
 
         // A file that is open all the time, such as a table of samples, must not hold back others.
         // The top of the project, and a folder with a log, have more than one checkpoint.
-        let has_log = files.iter().any(|it| split(&it.path).0 == folder && is_log(&it.path));
+        let has_log = files.iter().any(|file| split(&file.path).0 == folder && is_log(&file.path));
         let is_overwritten = |path: &[u8]| !folder.is_empty() && was_whole(path);
         if !is_state(unfinished) && (has_log || !is_overwritten(unfinished)) {
             return Vec::new();

@@ -65,7 +65,8 @@ impl Destination {
             return None;
         }
         let folder = openat(above, name, OPEN, Mode::empty()).ok()?;
-        let (top, mut target) = (real_path(&self.top).ok()?, real_path(&folder).ok()?);
+        let top = real_path(&self.top).ok()?;
+        let mut target = real_path(&folder).ok()?;
         // Behind the link of an outside path, only that path is written.
         if below_outside(split(path).0) == Some(b"") {
             target.push(OsStr::from_bytes(name_in_place(path)?));

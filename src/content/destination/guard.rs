@@ -67,12 +67,14 @@ impl Destination {
 
     /// Whether an entry would overwrite a file at this path.
     pub(crate) fn replaces(&self, here: &[u8], entry: &Entry) -> bool {
-        self.look(here).is_some_and(|it| self.verdict(here, Some(&it), entry) == Verdict::Write)
+        self.look(here)
+            .is_some_and(|found| self.verdict(here, Some(&found), entry) == Verdict::Write)
     }
 
     /// Whether a path has a file that the job has neither been given nor delivered.
     pub(crate) fn has_changed(&self, here: &[u8]) -> bool {
-        self.look(here).is_some_and(|found| !self.ask(here, Some(&found), |it| it.has_job_had_it()))
+        self.look(here)
+            .is_some_and(|found| !self.ask(here, Some(&found), |facts| facts.has_job_had_it()))
     }
 
     pub(super) fn may_delete(&self, here: &[u8], found: &Stat) -> bool {
@@ -264,7 +266,8 @@ impl Destination {
     fn is_torn(&self, folder: &[u8], manifest: &Manifest) -> bool {
         let entries = self.folder(folder, false).ok().and_then(|open| Dir::read_from(open).ok());
         let entries = entries.into_iter().flatten().flatten();
-        let mut paths: Vec<_> = entries.map(|it| join(folder, it.file_name().to_bytes())).collect();
+        let mut paths: Vec<_> =
+            entries.map(|entry| join(folder, entry.file_name().to_bytes())).collect();
         let removed: BTreeSet<_> = manifest.removed.iter().map(|path| path.as_slice()).collect();
         paths.retain(|path| !removed.contains(path.as_slice()) && self.selection.has(path));
 

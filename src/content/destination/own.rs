@@ -104,7 +104,8 @@ impl Destination {
             }
         }
         // A file of the user that the job has only written again stays the user's.
-        let was_given = content_of(&entry.kind).is_some_and(|it| self.given(&here).contains(&it.0));
+        let was_given =
+            content_of(&entry.kind).is_some_and(|content| self.given(&here).contains(&content.0));
         if !is_own && (!was_given || self.indexed(&here).is_some()) {
             // This sets only the time of the last change. So another job that has brought the file
             // does not remove it.
@@ -184,7 +185,8 @@ impl Destination {
     /// is that of `step-8`.
     pub(crate) fn is_rotated(&self) -> impl Fn(&[u8]) -> bool {
         let (latest, left) = self.latest();
-        let arrived = latest.entries.iter().filter(|it| !left.contains_key(it.path.as_slice()));
+        let arrived =
+            latest.entries.iter().filter(|entry| !left.contains_key(entry.path.as_slice()));
         let series: BTreeSet<Vec<u8>> = arrived.map(|entry| letters(&entry.path)).collect();
         move |path| self.is_own(path) && series.contains(&letters(path))
     }

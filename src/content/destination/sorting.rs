@@ -33,7 +33,9 @@ impl Destination {
     pub(super) fn sorting(self, results: &Manifest) -> Self {
         let mut largest = BTreeMap::<_, u64>::new();
         if self.interrupted.is_some() && self.scope() == Scope::Plain {
-            for Entry { path, kind, .. } in results.entries.iter().filter(|it| is_state(&it.path)) {
+            for Entry { path, kind, .. } in
+                results.entries.iter().filter(|entry| is_state(&entry.path))
+            {
                 let size = largest.entry(letters(path)).or_default();
                 *size = kind.content().map_or(0, |(_, size)| size).max(*size);
             }

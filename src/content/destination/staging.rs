@@ -153,7 +153,7 @@ impl Destination {
 
     /// Flushes those of these files that replace others.
     fn flush(&self, files: &[&Staged]) -> io::Result<()> {
-        let files: Vec<_> = files.iter().filter(|it| self.look(&it.0.path).is_some()).collect();
+        let files: Vec<_> = files.iter().filter(|file| self.look(&file.0.path).is_some()).collect();
         if files.len() > FLUSHED_SINGLY_MAX && cfg!(target_os = "linux") {
             return self.sync();
         }
@@ -221,8 +221,9 @@ impl Staging {
         if group.is_empty() {
             return Ok(());
         }
-        let is_large =
-            |(entry, _): &Staged| entry.kind.content().is_some_and(|it| it.1 >= LARGE_FILE);
+        let is_large = |(entry, _): &Staged| {
+            entry.kind.content().is_some_and(|content| content.1 >= LARGE_FILE)
+        };
         let may_wait = self.has_many && !group.iter().any(is_large);
         self.ready_files += group.len();
         self.ready.push(group);

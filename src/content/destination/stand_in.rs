@@ -51,7 +51,8 @@ impl Destination {
         let links = with_other_files(real, renames)?;
 
         let name = split(path).1;
-        let (parent, hidden) = (self.lock_without_stand_in(path)?, hidden_name(name));
+        let parent = self.lock_without_stand_in(path)?;
+        let hidden = hidden_name(name);
         mkdirat(&parent, hidden.as_slice(), Mode::from_raw_mode(about.st_mode)).ok()?;
         let folder = open_below(&parent, &hidden).ok()?;
         let name = name.to_vec();

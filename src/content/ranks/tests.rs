@@ -105,7 +105,8 @@ fn a_checkpoint_of_torch_is_whole_if_its_metadata_is_the_last_file() {
 fn a_checkpoint_without_collectives_is_whole_if_each_rank_has_its_own_metadata() {
     let part =
         |rank: u8, time: u8| format!("d/__{rank}.metadata@{time} d/__{rank}_0.distcp@{time}");
-    let (first, second) = (part(0, 99), part(1, 99));
+    let first = part(0, 99);
+    let second = part(1, 99);
     check(Failed, "", [&first, &second], &format!("{first} {second}"));
 
     check(Failed, "", [&first, ""], "~d");

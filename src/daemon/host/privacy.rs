@@ -187,8 +187,9 @@ fn all_but_keys(mut hiding: Hiding, homes: &[PathBuf]) -> Hiding {
 fn only_open_paths(mut hiding: Hiding, homes: &[PathBuf]) -> Hiding {
     hide(&mut hiding, homes.to_vec());
     hide(&mut hiding, expand_list(OUTSIDE_OF_HOME, homes));
-    let is_own =
-        |path: &PathBuf| path.metadata().is_ok_and(|it| it.uid() == Uid::effective().as_raw());
+    let is_own = |path: &PathBuf| {
+        path.metadata().is_ok_and(|found| found.uid() == Uid::effective().as_raw())
+    };
     let is_elsewhere = |path: &PathBuf| !homes.iter().any(|home| path.starts_with(home));
     let cache = variable("XDG_CACHE_HOME").filter(is_own).filter(is_elsewhere);
     hide(&mut hiding, Vec::from_iter(cache));

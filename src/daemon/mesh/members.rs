@@ -162,7 +162,8 @@ mod tests {
 
     #[test]
     fn a_member_is_due_at_once_only_the_first_time() {
-        let (mut directory, mut members) = (Directory::new(), Members::default());
+        let mut directory = Directory::new();
+        let mut members = Members::default();
         tell(&mut directory, report(1, Vec::new()), 1);
         assert!(members.lacks_member(&directory));
 

@@ -123,7 +123,8 @@ impl Services {
         number: usize,
     ) -> io::Result<(TcpListener, Account)> {
         let files = &self.launcher().files;
-        let (work, of_task) = (files.work(task), files.clone());
+        let work = files.work(task);
+        let of_task = files.clone();
         let find = move || {
             Ok(Account {
                 user: work.symlink_metadata()?.uid(),

@@ -58,17 +58,19 @@ impl Download {
         let results = &self.results;
         journal.as_ref().map_or(Ok(()), File::lock)?;
         let before =
-            journal.as_ref().and_then(|it| serde_json::from_reader(BufReader::new(it)).ok());
+            journal.as_ref().and_then(|file| serde_json::from_reader(BufReader::new(file)).ok());
         let mut progress: Progress = before.unwrap_or_default();
         // The results of a service are its shared paths, which outlast its old replicas.
         let is_service = job.details.service.is_some();
-        let (mut failed, mut failure) = (BTreeSet::new(), None);
+        let mut failed = BTreeSet::new();
+        let mut failure = None;
         // For each batch: its node, and whether all its results are here.
         let mut batches = BTreeMap::new();
         let waiting = view.waiting_indexes.parse::<Array>().ok();
         for index in (0..).map_while(|position| array.indexes.get(position)) {
             let id = format!("{}.{index}", job.id);
-            let waits = waiting.as_ref().is_some_and(|it| it.indexes.position(index).is_some());
+            let waits =
+                waiting.as_ref().is_some_and(|array| array.indexes.position(index).is_some());
             if progress.done.contains(&id) || waits && !job.state.is_ended() {
                 continue;
             }
@@ -76,7 +78,8 @@ impl Download {
             let (_, is_here) = batches
                 .entry(element.batch.clone())
                 .or_insert_with(|| (element.node.clone(), true));
-            let (was_here, asked) = (std::mem::take(is_here), clock::now());
+            let was_here = std::mem::take(is_here);
+            let asked = clock::now();
             let mut origin = Origin::of(&element);
             // Other elements have worked in the same folder.
             origin.deletes &= view.failed + view.cancelled == 0;
@@ -120,13 +123,16 @@ impl Download {
         }
         let received = progress.received();
         self.flush(&received)?;
-        if let Some(mut journal) = journal.filter(|_| failure.is_some() || !job.state.is_ended()) {
+        if let Some(mut journal) = journal
+            && (failure.is_some() || !job.state.is_ended())
+        {
             journal.set_len(0)?;
             journal.write_all(&serde_json::to_vec(&progress).map_err(std::io::Error::other)?)?;
         }
         let mut arrived = BTreeMap::<_, Vec<String>>::new();
         for (batch, (node, is_here)) in batches {
-            if let Some(batch) = batch.filter(|it| is_here && !progress.partial.contains(it)) {
+            if let Some(batch) = batch.filter(|batch| is_here && !progress.partial.contains(batch))
+            {
                 arrived.entry(node).or_default().push(batch);
             }
         }

@@ -119,7 +119,7 @@ impl Download {
         left_out.retain(|(path, why)| self.is_missed(path, why, origin));
 
         let lost: Vec<_> = not_copied(&left_out).collect();
-        let second_copy = self.split_database(&receipt).filter(|_| !origin.is_pulled);
+        let second_copy = if origin.is_pulled { None } else { self.split_database(&receipt) };
         let is_all = self.is_complete(&left_out, origin) && second_copy.is_none();
         let mut notes: Vec<_> = second_copy.into_iter().chain(lost.iter().cloned()).collect();
         notes.extend(receipt.beside.iter().map(|(path, why)| beside(path, *why, origin)));
@@ -127,7 +127,9 @@ impl Download {
             let names = messages::list(&receipt.set_aside);
             notes.push(format!("kept the results of another job as {names}"));
         }
-        notes.extend(differing_ranks(&latest).filter(|_| has_ranks));
+        if has_ranks {
+            notes.extend(differing_ranks(&latest));
+        }
 
         let mut account = Account::of(&latest, &left);
         let undeleted = self.undeleted(&latest, origin);

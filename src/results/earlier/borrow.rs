@@ -33,7 +33,8 @@ impl Search<'_> {
             continues.insert(lender.job.id.clone());
         }
         if let Some(path) = conflict.or_else(|| unpulled.filter(|path| self.selection.has(path))) {
-            let (name, id) = (printable_bytes(&path), lender.id);
+            let name = printable_bytes(&path);
+            let id = lender.id;
             // The job gets a hidden file only if git does not ignore it.
             self.progress.message(&match ancestors(&path).any(is_hidden) {
                 true => format!("the job starts without the version of {name} from job {id}"),
@@ -140,7 +141,8 @@ impl Lender {
                 job: self.id,
                 phase: self.job.state.phase(),
                 results: Arc::clone(&self.listing.manifest),
-                is_optional: self.is_excerpt && kept.clone().all(|it| it.reason != Reason::TooMuch),
+                is_optional: self.is_excerpt
+                    && kept.clone().all(|kept| kept.reason != Reason::TooMuch),
                 only: kept.map(|kept| kept.path.to_vec()).collect(),
             });
         }

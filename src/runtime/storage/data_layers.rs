@@ -70,7 +70,9 @@ pub(super) fn keep(task: &Path, upper: &Path) -> io::Result<bool> {
     let lower = File::open(task.join(OsStr::from_bytes(&lower))).ok().map(OwnedFd::from);
     let Changes { has_files, replaced, removed } = prune(upper, lower.as_ref(), &at)?;
 
-    if let Some(mut copies) = Copies::load(task)?.filter(|_| !replaced.is_empty()) {
+    if let Some(mut copies) = Copies::load(task)?
+        && !replaced.is_empty()
+    {
         copies.replaced_before.extend(replaced);
         copies.removed_before.extend(removed);
         ChangeRecord::Copies.save(task, &copies)?;
@@ -122,7 +124,8 @@ fn prune(upper: &Path, lower: Option<&OwnedFd>, at: &[u8]) -> io::Result<Changes
             changes.has_files = true;
             // A file that the task has only renamed still belongs to the owner of the data.
             if found.st_uid != owner.st_uid {
-                let (user, group) = (Uid::from_raw(owner.st_uid), Gid::from_raw(owner.st_gid));
+                let user = Uid::from_raw(owner.st_uid);
+                let group = Gid::from_raw(owner.st_gid);
                 let flags = AtFlags::SYMLINK_NOFOLLOW;
                 chownat(&*visited.parent, visited.name(), Some(user), Some(group), flags)?;
             }

@@ -48,7 +48,7 @@ class Case:
             return path.parent.name in folders and bool(re.fullmatch(names, path.name))
         named = re.findall(r"\bj\d+\b", f"{self.step.line} {self.difference.path}")
         is_summary = re.match(r"received |nothing to copy|no results|left on", self.line) or (
-            self.kind == "field" and re.search(r"\.(results|download)", self.difference.path)
+            self.kind == "field" and re.search(r"[._](results|download)", self.difference.path)
         )
         return bool(is_summary) and any(
             it.name in named and it.folder in folders for it in self.jobs
@@ -81,6 +81,13 @@ def replaced_results(case: Case) -> bool:
     later = [job for job in again if job in case.without_out()]
     is_rerun = len({job.name for job in case.jobs}) < len(case.jobs)
     return case.is_about_results(later, r"last.*|j\d+\.txt\.job-ID" if is_rerun else "last.*")
+
+
+def results_in_dist(case: Case) -> bool:
+    jobs = case.without_out("dist")
+    if case.waits_for_an_answer():
+        return any(job is not case.step.job for job in jobs)
+    return case.is_about_results(jobs)
 
 
 def scope_of_a_yes(case: Case) -> bool:
@@ -164,7 +171,7 @@ def idle_gpus(case: Case) -> bool:
 
 ALLOWED: dict[str, Callable[[Case], bool]] = {
     "replaced results": replaced_results,
-    "results in `dist/`": lambda case: case.is_about_results(case.without_out("dist")),
+    "results in `dist/`": results_in_dist,
     "written data": lambda case: (
         case.has_additions and case.is_about_results(case.without_out("data"))
     ),

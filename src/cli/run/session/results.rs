@@ -53,7 +53,7 @@ impl Session<'_> {
             }
         };
 
-        let summary = results.own.summary(&received).filter(|_| !*quiet);
+        let summary = if *quiet { None } else { results.own.summary(&received) };
         summary
             .into_iter()
             .chain(received.warnings(&job.id))

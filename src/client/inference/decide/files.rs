@@ -75,7 +75,8 @@ impl Limit {
 }
 
 pub(super) fn decide(case: Case<'_>, decision: &mut Decision) {
-    let (bytes_max, files_max) = (limits::bytes(ALL_BYTES_MAX), limits::files(ALL_FILES_MAX));
+    let bytes_max = limits::bytes(ALL_BYTES_MAX);
+    let files_max = limits::files(ALL_FILES_MAX);
     let mut copied = Contents::default();
     let mut sent: Vec<(&Path, Fate)> = Vec::new();
     let mut data_count = case.facts.data_count + decision.data.len();
@@ -142,7 +143,8 @@ pub(super) fn decide(case: Case<'_>, decision: &mut Decision) {
 }
 
 fn has_answer_inside(folder: &Candidate, case: Case<'_>) -> bool {
-    let mut inside = case.facts.candidates.iter().filter(|it| it.path.starts_with(&folder.path));
+    let mut inside =
+        case.facts.candidates.iter().filter(|other| other.path.starts_with(&folder.path));
     folder.contents.is_some_and(|contents| contents.is_folder)
         && inside.any(|candidate| candidate.answer(case.consent) == Some(true))
 }

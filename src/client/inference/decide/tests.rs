@@ -121,7 +121,8 @@ fn a_launcher_has_the_number_of_gpus() {
 fn a_yes_covers_its_path_and_what_only_jobs_have_written() {
     let own = |name, mention| {
         let candidate = folder(name, None, 6);
-        let contents = candidate.contents.map(|it| Contents { has_own_files: true, ..it });
+        let contents =
+            candidate.contents.map(|contents| Contents { has_own_files: true, ..contents });
         Candidate { contents, mention, ..candidate }
     };
     let candidates = vec![
@@ -139,7 +140,8 @@ fn a_yes_covers_its_path_and_what_only_jobs_have_written() {
     let decision = decide(&facts, &JobOptions::default(), &consent);
 
     assert_eq!(decision.files.included, ["data", "runs"].map(PathBuf::from).into());
-    let offered = decision.reasons.iter().filter(|it| !it.is_applied && !it.items.is_empty());
+    let offered =
+        decision.reasons.iter().filter(|reason| !reason.is_applied && !reason.items.is_empty());
     assert_eq!(Vec::from_iter(offered.flat_map(|reason| &reason.names)), ["labels/"]);
 }
 

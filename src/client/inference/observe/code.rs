@@ -134,7 +134,8 @@ pub(super) fn is_program(path: &Path) -> bool {
 fn is_script(path: &Path) -> bool {
     let mut start = [0; 2];
     let read = std::fs::File::open(path).and_then(|mut file| file.read_exact(&mut start));
-    path.extension().is_some_and(|it| it == "sh" || it == "py") || read.is_ok() && &start == b"#!"
+    path.extension().is_some_and(|end| end == "sh" || end == "py")
+        || read.is_ok() && &start == b"#!"
 }
 
 pub(super) fn is_configuration(path: &Path) -> bool {
@@ -157,7 +158,8 @@ pub(super) struct Search<'a> {
 impl<'a> Search<'a> {
     pub(super) fn new(command: &Code, project: &'a Project, scan: &'a Scan) -> Self {
         let (by_name, sources) = by_name(scan);
-        let (seen, open) = (BTreeSet::new(), VecDeque::new());
+        let seen = BTreeSet::new();
+        let open = VecDeque::new();
         let mut search = Self { project, scan, by_name, sources, seen, open };
         search.follow(command);
         search
@@ -165,7 +167,8 @@ impl<'a> Search<'a> {
 
     /// Reads the files that the command names, and those that they name. Blocks.
     pub(super) fn finish(mut self) -> Vec<Code> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         while found.len() < FILES_MAX
             && bytes < BYTES_MAX
             && let Some(path) = self.open.pop_front()

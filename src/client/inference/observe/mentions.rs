@@ -59,14 +59,15 @@ pub(super) fn read(command: &[OsString], project: &Project, scan: &Scan) -> (Vec
     // The user may keep a configuration out of git, or beside the data.
     let start = project.root.join(&project.folder);
     let spelled = command.words().chain(mentions.paths.keys().map(String::as_str));
-    let ignored = scan.left_out.iter().filter(|it| mentions.of(&it.path) == Mention::Clear);
+    let ignored = scan.left_out.iter().filter(|entry| mentions.of(&entry.path) == Mention::Clear);
     let named = spelled.map(PathBuf::from).chain(ignored.map(|entry| entry.at.clone()));
     let is_unsent = |path: &PathBuf| {
         let at = normalized(&start.join(path));
         let inside = at.strip_prefix(&project.root).ok();
         at.is_file() && !inside.is_some_and(|inside| scan.has(inside.as_os_str().as_bytes()))
     };
-    let unsent: BTreeSet<_> = named.filter(|it| is_configuration(it)).filter(is_unsent).collect();
+    let unsent: BTreeSet<_> =
+        named.filter(|path| is_configuration(path)).filter(is_unsent).collect();
     for path in unsent.iter().take(UNSENT_MAX) {
         if let Some(configuration) = Code::read(&start, path) {
             reader.add(&configuration, path.parent(), &mut mentions);
@@ -91,24 +92,34 @@ impl Mentions {
     }
 
     pub(super) fn add_variables(&mut self, code: &Code) {
-        let is_in_name = |sign: char| sign.is_ascii_alphanumeric() || sign == '_';
         for (_, line) in code.lines() {
-            let after_signs = ["$", "${", "$(", "env:", "env."].into_iter();
-            let after_signs = after_signs.flat_map(|sign| line.split(sign).skip(1));
-            let assigned = line.split_once("?=").map(|(name, _)| name);
-            let expanded =
-                after_signs.chain(assigned).filter(|_| code.language != Language::Python);
-            let expanded = expanded.filter_map(|rest| rest.split(|sign| !is_in_name(sign)).next());
-
-            // A helper may read the variable, so each string in capitals counts.
-            let reads_any = line.contains("environ") || line.contains("getenv");
-            let is_meant = |text: &&str| reads_any || !text.contains(char::is_lowercase);
-            let is_configuration = matches!(code.language, Language::Yaml | Language::Settings);
-            let quoted = line.split(['"', '\'']).skip(1).filter(|_| !is_configuration);
-            let names = expanded.chain(quoted.filter(is_meant)).filter(|it| is_variable_name(it));
+            let mut names = Vec::new();
+            if code.language != Language::Python {
+                names.extend(expanded_names(line));
+            }
+            if !matches!(code.language, Language::Yaml | Language::Settings) {
+                names.extend(quoted_names(line));
+            }
+            let names = names.into_iter().filter(|name| is_variable_name(name));
             self.variables.extend(names.map(String::from));
         }
     }
+}
+
+/// The names that a shell, `make` or a configuration replaces by the value of a variable.
+fn expanded_names(line: &str) -> impl Iterator<Item = &str> {
+    let is_in_name = |sign: char| sign.is_ascii_alphanumeric() || sign == '_';
+    let signs = ["$", "${", "$(", "env:", "env."].into_iter();
+    let after_signs = signs.flat_map(|sign| line.split(sign).skip(1));
+    let assigned = line.split_once("?=").map(|(name, _)| name);
+    after_signs.chain(assigned).filter_map(move |rest| rest.split(|sign| !is_in_name(sign)).next())
+}
+
+/// The strings that may name a variable. A helper may read it, so each string in capitals counts.
+fn quoted_names(line: &str) -> impl Iterator<Item = &str> {
+    let reads_any = line.contains("environ") || line.contains("getenv");
+    let strings = line.split(['"', '\'']).skip(1);
+    strings.filter(move |text| reads_any || !text.contains(char::is_lowercase))
 }
 
 /// The words by which code may name a path of the project, beginning with its own name.
@@ -117,7 +128,7 @@ fn names_of(path: &str) -> impl Iterator<Item = &str> {
     let name = path.rsplit('/').next().unwrap_or_default();
     let (stem, extension) = name.split_at(name.rfind('.').unwrap_or(name.len()));
     // A pattern such as `*.csv` says nothing about the files in other folders.
-    let extension = Some(extension).filter(|_| name == path);
+    let extension = (name == path).then_some(extension);
     path.rsplit('/').chain([stem]).chain(extension).filter(|name| !name.is_empty())
 }
 
@@ -174,26 +185,21 @@ impl Reader<'_> {
         let is_program = matches!(code.language, Language::Python | Language::Source);
         let is_script = code.language == Language::Shell;
         let is_configuration = matches!(code.language, Language::Yaml | Language::Settings);
-        let folder = folder.filter(|_| is_configuration);
 
         for (_, line) in code.lines() {
             let line = line.split(" #").next().unwrap_or_default();
-            // In a program, only strings are paths, and a sentence is none.
-            let strings = line.split(['"', '\'']).skip(1).step_by(2);
-            let strings = strings.filter(|text| !text.contains(' ') || text.contains('/'));
-            let texts = strings.filter(|_| is_program).chain((!is_program).then_some(line));
-            for word in texts.flat_map(words).filter(|word| !word.is_empty()) {
+            let texts = if is_program { strings_of(line) } else { vec![line] };
+            for word in texts.into_iter().flat_map(words).filter(|word| !word.is_empty()) {
                 self.add_names(word, mentions);
-                if word.starts_with('/') && !begins_path(line, word) {
+                let is_tail = word.starts_with('/') && !begins_path(line, word);
+                if is_tail || mentions.paths.len() >= PATHS_MAX {
                     continue;
                 }
                 let is_outside = word.starts_with('/') || word.starts_with("../");
-                if mentions.paths.len() < PATHS_MAX
-                    && (is_outside || is_script && word.contains('/'))
-                {
+                if is_outside || is_script && word.contains('/') {
                     add_path(word, line, mentions);
                 }
-                if let Some(folder) = folder.filter(|_| mentions.paths.len() < PATHS_MAX) {
+                if is_configuration && let Some(folder) = folder {
                     self.add_beside(word, folder, line, mentions);
                 }
             }
@@ -225,12 +231,19 @@ impl Reader<'_> {
     }
 }
 
+/// The parts of a line of a program that may be paths: its strings, unless they are sentences.
+fn strings_of(line: &str) -> Vec<&str> {
+    let strings = line.split(['"', '\'']).skip(1).step_by(2);
+    strings.filter(|text| !text.contains(' ') || text.contains('/')).collect()
+}
+
 /// Whether a word of a line begins a path. In `${ROOT}/data` and `root + "/data"`, it continues one.
 fn begins_path(line: &str, word: &str) -> bool {
     line.match_indices(word).any(|(at, _)| {
         let before = &line[..at];
         let openings = ["f\"", "f'", "r\"", "r'", "\"", "'"];
-        let before = openings.iter().find_map(|it| before.strip_suffix(it)).unwrap_or(before);
+        let before =
+            openings.iter().find_map(|opening| before.strip_suffix(opening)).unwrap_or(before);
         let last = before.chars().next_back();
         last.is_none_or(|sign| sign.is_whitespace() || "=:,([{<>".contains(sign))
             && !before.trim_end().ends_with('+')
@@ -241,7 +254,7 @@ fn begins_path(line: &str, word: &str) -> bool {
 fn add_path(path: &str, line: &str, mentions: &mut Mentions) {
     let before = line.split(path).next().unwrap_or_default();
     let option = words(before).filter(|word| word.starts_with("--")).last();
-    let setting = || words(before.split([':', '=']).next()?).filter(|it| !it.is_empty()).last();
+    let setting = || words(before.split([':', '=']).next()?).filter(|word| !word.is_empty()).last();
     let key = option.or_else(setting).unwrap_or_default();
     mentions.paths.entry(path.trim_end_matches('/').into()).or_insert_with(|| key.into());
 }

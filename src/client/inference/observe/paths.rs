@@ -154,7 +154,8 @@ impl Search<'_> {
             if position == program && !is_own_program || is_own_program && self.builds {
                 continue;
             }
-            let (spelling, option) = (spelling.to_owned(), option.to_owned());
+            let spelling = spelling.to_owned();
+            let option = option.to_owned();
             paths.entry(path).or_insert(NamedPath {
                 spelling,
                 option,
@@ -188,7 +189,8 @@ impl Search<'_> {
                     && (option.is_empty() || !typed.contains(&setting(option)))
             };
             if is_meant {
-                let (spelling, option) = (spelling.clone(), option.clone());
+                let spelling = spelling.clone();
+                let option = option.clone();
                 let of_code = NamedPath { spelling, option, is_in_shell: false, is_in_code: true };
                 named.entry(path).or_insert(of_code);
             }
@@ -383,7 +385,11 @@ impl Search<'_> {
                     _ if entry.file_name().as_bytes().starts_with(b".") => {}
                     Ok(found) if found.is_dir() => folders.push_back(path),
                     Ok(found) if found.is_file() => add_file(&mut contents, &path, found.len()),
-                    _ => add_file(&mut contents, &path, path.metadata().map_or(0, |it| it.len())),
+                    _ => add_file(
+                        &mut contents,
+                        &path,
+                        path.metadata().map_or(0, |target| target.len()),
+                    ),
                 }
             }
         }

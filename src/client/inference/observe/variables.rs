@@ -45,8 +45,11 @@ pub(super) fn exported(
     let mut variables = Vec::new();
     for (name, value) in all.filter(|(name, _)| !is_set(name)) {
         if name == PYTHONPATH {
-            let value = project.filter(|_| runs_code).and_then(|it| within_project(&value, it));
-            variables.extend(value.map(|value| Variable { name, value: Value::Plain(value) }));
+            if runs_code
+                && let Some(value) = project.and_then(|project| within_project(&value, project))
+            {
+                variables.push(Variable { name, value: Value::Plain(value) });
+            }
         } else if named.contains(&name) && !is_of_machine(&name, &value) {
             let value = match value {
                 _ if DOUBTFUL.split_whitespace().any(|known| name == known) => Value::Doubtful,

@@ -185,7 +185,8 @@ impl Search {
     /// A setting such as `hf_trust_remote_code` has only short words.
     fn is_token(&self, before: &[u8], rest: &[u8]) -> bool {
         let word = word_at(rest);
-        let mut ends = TOKEN_STARTS.split(' ').filter_map(|it| word.strip_prefix(it.as_bytes()));
+        let mut ends =
+            TOKEN_STARTS.split(' ').filter_map(|start| word.strip_prefix(start.as_bytes()));
         let is_secret_part = |part: &[u8]| {
             part.len() >= RANDOM_MIN
                 && !(self.is_data_set && part.iter().all(u8::is_ascii_lowercase))
@@ -201,7 +202,8 @@ impl Search {
         let (end, after) = rest.split_at(word_at(rest).len());
         let after = &after[after.iter().take_while(|byte| is_padding(byte)).count()..];
         let [b':' | b'=', after @ ..] = after else { return false };
-        let (padding, after) = after.split_at(after.iter().take_while(|it| is_padding(it)).count());
+        let (padding, after) =
+            after.split_at(after.iter().take_while(|byte| is_padding(byte)).count());
         let is_end = |byte: &u8| byte.is_ascii_whitespace() || b"\"',;\\".contains(byte);
         let value = after.split(is_end).next().unwrap_or_default();
         if self.needs_quotes && !padding.iter().any(|byte| b"\"'".contains(byte)) {

@@ -63,7 +63,8 @@ impl Scan {
 
     /// The files that are sent although git does not track them and they may have keys. Blocks.
     pub(in crate::client) fn untracked_keys(&self, root: &Path) -> Vec<String> {
-        let (keys, tracked) = (KeySearch::of(root), Tracked::of(root));
+        let keys = KeySearch::of(root);
+        let tracked = Tracked::of(root);
         // git is asked only if that saves much reading, or about the suspects.
         let is_read = |(path, stamp): &(&[u8], &Stamp)| {
             !self.ignored.contains(*path)
@@ -81,7 +82,7 @@ impl Scan {
 
         let suspects = files_with_keys(&Vec::from_iter(signs.into_iter().flatten()));
         let untracked =
-            BTreeSet::from_iter(suspects).into_iter().filter(|it| !tracked.has(&at(it)));
+            BTreeSet::from_iter(suspects).into_iter().filter(|path| !tracked.has(&at(path)));
         untracked.map(|path| String::from_utf8_lossy(path).into_owned()).collect()
     }
 

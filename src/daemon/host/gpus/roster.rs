@@ -67,7 +67,8 @@ impl Roster {
         self.store([&self.seen[..], &missing].concat());
 
         if !missing.is_empty() {
-            let (lost, all) = (missing.len(), self.stored.cards.len());
+            let lost = missing.len();
+            let all = self.stored.cards.len();
             let note = format!("{lost} of {all} GPUs missing: run `gpuvine doctor` there");
             reading.warning.get_or_insert(note);
         }

@@ -49,7 +49,8 @@ impl TaskFiles {
     }
 
     fn warn_of_expiry(&self, time: Duration, now: WallTime) {
-        for folder in self.user_folders().filter(|it| it.expires_after(time, now).is_some()) {
+        for folder in self.user_folders().filter(|folder| folder.expires_after(time, now).is_some())
+        {
             tracing::warn!(
                 user = folder.user,
                 path = %folder.path.display(),
@@ -162,7 +163,8 @@ mod tests {
         let files = TaskFiles::open(root.path().join("tasks")).unwrap();
         let path = files.shared_path_folder(JobId::from_bits(7));
         fs::create_dir_all(&path).unwrap();
-        let (hour, created) = (Duration::from_hours(1), clock::wall());
+        let hour = Duration::from_hours(1);
+        let created = clock::wall();
         let after = |minutes: u64| WallTime(created.0 + minutes * 60_000);
 
         for (minutes, exists) in [(600, true), (659, true), (661, false)] {
