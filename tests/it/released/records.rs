@@ -91,15 +91,15 @@ async fn a_yes_of_0_4_does_not_cover_a_folder_that_has_become_data_later() {
     let mut mesh = opened("82c8a0c3").await;
     let node = &mesh.nodes[0];
     let (project, _) = restore(node).await;
-    fs::create_dir_all(project.join("private")).unwrap();
-    fs::write(project.join("private/todo.md"), "").unwrap();
-    fs::write(project.join(".gitignore"), "images\nprivate\n").unwrap();
+    fs::create_dir_all(project.join("people")).unwrap();
+    fs::write(project.join("people/todo.md"), "").unwrap();
+    fs::write(project.join(".gitignore"), "images\npeople\n").unwrap();
 
     // 0.4.0 has stored its answers after the folder was made, and before the table was added.
     let answers = fs::read_dir(node.dir.with_extension("user").join("gpuvine-auto")).unwrap();
     let answers = answers.last().unwrap().unwrap().path();
     fs::write(&answers, fs::read(&answers).unwrap()).unwrap();
-    let (table, time) = (project.join("private/salaries.csv"), |it: &PathBuf| {
+    let (table, time) = (project.join("people/salaries.csv"), |it: &PathBuf| {
         it.metadata().unwrap().modified().unwrap()
     });
     while !table.exists() || time(&table) <= time(&answers) {

@@ -113,7 +113,8 @@ async fn the_latest_folder_has_the_latest_change_time_in_the_job() {
     let desk = Desk::new(&[("runs/exp9/model.pt", ""), ("runs/exp10/model.pt", "")]).await;
     let old = fs::File::open(desk.folder.join("runs/exp9")).unwrap();
     old.set_modified(std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_000_000)).unwrap();
-    assert_eq!(desk.run("gpuvine run -q --out runs ls -ct runs").await, "exp10\nexp9\n");
+    let newer = "gpuvine run -q --out runs find runs/exp10 -maxdepth 0 -newercc runs/exp9";
+    assert_eq!(desk.run(newer).await, "runs/exp10\n");
     desk.mesh.stop().await.unwrap();
 }
 
