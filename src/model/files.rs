@@ -30,6 +30,7 @@ const NAME_MAX: usize = 255;
 pub struct FileHash(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
 /// The hash and the length of a file.
+#[cfg(feature = "daemon")]
 pub(crate) fn hash_file(file: impl std::io::Read) -> std::io::Result<(FileHash, u64)> {
     let mut hasher = blake3::Hasher::new();
     hasher.update_reader(file)?;

@@ -8,6 +8,7 @@ use crate::model::id::{JobId, NodeId};
 use crate::model::task::TaskId;
 
 /// Whether a command or a script names a program whose processes connect to those on other nodes.
+#[cfg(feature = "daemon")]
 pub(crate) fn names_launcher(text: &str) -> bool {
     const LAUNCHERS: [&str; 10] = [
         "MASTER_ADDR",
