@@ -105,11 +105,11 @@ pub(in crate::client) enum Sign {
 }
 
 /// Blocks.
-pub(super) fn sign_in(path: &Path) -> Option<Sign> {
+pub(super) fn sign_in(path: &Path, only_in_text: bool) -> Option<Sign> {
     let size = path.metadata().ok().filter(std::fs::Metadata::is_file)?.len();
     let mut file = File::open(path).map(BufReader::new).ok()?;
     let format = extension(path.as_os_str().as_bytes());
-    if size > SMALL_MAX && !file.fill_buf().is_ok_and(is_text) {
+    if (only_in_text || size > SMALL_MAX) && !file.fill_buf().is_ok_and(is_text) {
         return None;
     }
 
@@ -273,7 +273,7 @@ mod tests {
     fn has_key(name: &str, text: &str) -> bool {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join(name), text).unwrap();
-        sign_in(&folder.path().join(name)).is_some()
+        sign_in(&folder.path().join(name), false).is_some()
     }
 
     fn are_in_text(text: &str) -> bool {

@@ -28,6 +28,8 @@ const SAMPLES_MIN: usize = 10;
 pub(in crate::client) struct KeySearch {
     /// Its entry in the cache.
     name: String,
+    /// Whether small binary files are skipped, too.
+    is_for_texts: bool,
     known: OnceLock<HashSet<Version>>,
     /// The clean versions that this search has met, and the bytes that it has read of them.
     clean: Mutex<(Vec<Version>, u64)>,
@@ -35,10 +37,19 @@ pub(in crate::client) struct KeySearch {
 
 impl KeySearch {
     pub(in crate::client) fn of(root: &Path) -> Self {
+        Self::new(root, false)
+    }
+
+    /// A faster search, for files that are sent in any case.
+    pub(in crate::client) fn in_texts_of(root: &Path) -> Self {
+        Self::new(root, true)
+    }
+
+    fn new(root: &Path, is_for_texts: bool) -> Self {
         // Another release may know other signs.
         let subject = [root.as_os_str().as_bytes(), env!("CARGO_PKG_VERSION").as_bytes()].concat();
-        let name = format!("keys-{}", hash(&subject));
-        Self { name, known: OnceLock::new(), clean: Mutex::default() }
+        let name = format!("{}-{}", if is_for_texts { "texts" } else { "keys" }, hash(&subject));
+        Self { name, is_for_texts, known: OnceLock::new(), clean: Mutex::default() }
     }
 
     /// Whether a single path, which may be a link, probably has a key, a token or a password.
@@ -57,7 +68,7 @@ impl KeySearch {
                 return None;
             }
             let is_settled = stamp.is_settled(clock::wall());
-            let sign = credentials::sign_in(file);
+            let sign = credentials::sign_in(file, self.is_for_texts);
             if sign.is_some() || !is_settled {
                 return sign;
             }

@@ -63,7 +63,7 @@ impl Scan {
 
     /// The files that are sent although git does not track them and they may have keys. Blocks.
     pub(in crate::client) fn untracked_keys(&self, root: &Path) -> Vec<String> {
-        let keys = KeySearch::of(root);
+        let keys = KeySearch::in_texts_of(root);
         let tracked = Tracked::of(root);
         // git is asked only if that saves much reading, or about the suspects.
         let is_read = |(path, stamp): &(&[u8], &Stamp)| {
