@@ -13,6 +13,9 @@ use crate::fs::kinds::{extension, is_among, is_binary_data, words};
 /// A file is searched in parts of this size, each with the rest of its last line.
 const PART: u64 = 256 * 1024;
 
+/// A file counts as text if so many bytes at its start do.
+const TEXT_START: usize = 8 * 1024;
+
 /// A larger file is searched only if it is text, and is a data set if it has one of these formats.
 const SMALL_MAX: u64 = 64 * 1024;
 const OF_DATA_SETS: &str = "csv json jsonl ndjson tsv txt xml";
@@ -107,7 +110,8 @@ pub(in crate::client) enum Sign {
 /// Blocks.
 pub(super) fn sign_in(path: &Path, only_in_text: bool) -> Option<Sign> {
     let size = path.metadata().ok().filter(std::fs::Metadata::is_file)?.len();
-    let mut file = File::open(path).map(BufReader::new).ok()?;
+    // A small file comes from the disk in one piece, and is then in the page cache for its upload.
+    let mut file = BufReader::with_capacity(size.min(PART) as usize, File::open(path).ok()?);
     let format = extension(path.as_os_str().as_bytes());
     if (only_in_text || size > SMALL_MAX) && !file.fill_buf().is_ok_and(is_text) {
         return None;
@@ -138,7 +142,7 @@ pub(super) fn sign_in(path: &Path, only_in_text: bool) -> Option<Sign> {
 }
 
 fn is_text(start: &[u8]) -> bool {
-    start.starts_with(b"\xff\xfe") || !start.contains(&0)
+    start.starts_with(b"\xff\xfe") || !start[..start.len().min(TEXT_START)].contains(&0)
 }
 
 /// A key of Weights & Biases has 40 hexadecimal digits.
