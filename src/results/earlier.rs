@@ -3,6 +3,7 @@
 
 mod borrow;
 mod discover;
+mod lacking;
 mod observe;
 pub(crate) mod recent;
 
@@ -131,6 +132,7 @@ impl Resumed {
                 needed.push(lender);
             }
         }
+        Box::pin(search.tell_lacking(&lenders)).await;
         if !quiet && let Some((last, earlier)) = needed.split_last() {
             let more = if earlier.is_empty() { "" } else { ", and with those of earlier jobs" };
             progress.message(&format!(

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::names::is_by_product;
+pub(crate) use self::names::{is_by_product, is_from_outside};
 use self::names::{is_part_of_checkpoint, reason_of_name};
 use crate::content::checkpoint::{LARGE_FILE, folder_of, is_state, is_step};
 use crate::fs::kinds::{is_binary_data, is_data, is_hidden};

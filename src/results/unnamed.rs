@@ -10,9 +10,9 @@ use tokio::time::timeout;
 use super::account::Account;
 use super::indexes::account_of;
 use super::wanted::has_results;
-use crate::api::DeliveryState;
 use crate::api::client::Client;
 use crate::api::disk::{DiskItem, DiskKind, DiskTask};
+use crate::api::{DeliveryState, JobView};
 use crate::client::progress::Progress;
 use crate::client::task_files::TaskFiles;
 use crate::model::id::split_element;
@@ -73,15 +73,41 @@ async fn describe(
         }
         _ => {}
     }
-    // `pull` and `--out` apply to a whole array.
-    let whole = split_element(&job.id).map_or(job.id.as_str(), |(whole, _)| whole);
-    let items = client.items_of(whole, job.node.as_deref().filter(|_| job.gang.is_none())).await;
-    let has_out = items.iter().flat_map(|(_, item)| &item.tasks).any(|task| task.wanted.is_some());
-    if job.details.brings_results && items.iter().any(|(_, it)| it.kind == DiskKind::Undelivered) {
+    let items = items_of(client, &job).await;
+    let whole = whole_id(&job);
+    if job.details.brings_results
+        && items.iter().any(|(_, item)| item.kind == DiskKind::Undelivered)
+    {
         return Some(format!(
             "its node keeps the files that were not downloaded: gpuvine pull {whole}"
         ));
     }
+    written_in(client, whole, &items).await.message()
+}
+
+/// What an ended job has written beside its `--out` paths, as seen from the folder of its command.
+/// Empty if its nodes do not answer soon.
+pub(super) async fn unnamed_paths(client: &Client, job: &JobView) -> Vec<ByteBuf> {
+    let ask = async { written_in(client, whole_id(job), &items_of(client, job).await).await.paths };
+    timeout(NAMED_WITHIN, Box::pin(ask)).await.unwrap_or_default()
+}
+
+/// `pull` and `--out` apply to a whole array.
+fn whole_id(job: &JobView) -> &str {
+    split_element(&job.id).map_or(job.id.as_str(), |(whole, _)| whole)
+}
+
+async fn items_of(client: &Client, job: &JobView) -> Vec<(String, DiskItem)> {
+    let only_node = if job.gang.is_none() { job.node.as_deref() } else { None };
+    client.items_of(whole_id(job), only_node).await
+}
+
+async fn written_in<'a>(
+    client: &Client,
+    job: &'a str,
+    items: &[(String, DiskItem)],
+) -> WrittenFiles<'a> {
+    let has_out = items.iter().flat_map(|(_, item)| &item.tasks).any(|task| task.wanted.is_some());
     // A node looks for other files when it hears that the results have arrived.
     let may_have_some = |item: &DiskItem| match item.kind {
         DiskKind::Running | DiskKind::Undelivered => !has_out,
@@ -93,7 +119,7 @@ async fn describe(
     let asked = tasks.iter().take(ASKED_MAX).map(|(node, task)| written_by(client, node, task));
     let paths: BTreeSet<ByteBuf> = join_all(asked).await.into_iter().flatten().flatten().collect();
     let is_sample = tasks.len() > ASKED_MAX || tasks.iter().any(|(_, task)| task.is_batch);
-    WrittenFiles { job: whole, paths: Vec::from_iter(paths), is_sample, has_out }.message()
+    WrittenFiles { job, paths: Vec::from_iter(paths), is_sample, has_out }
 }
 
 /// If each element of the task has a folder of its own, the first one with files stands for all.

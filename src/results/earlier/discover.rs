@@ -9,8 +9,8 @@ use std::time::UNIX_EPOCH;
 use futures::future::join_all;
 use serde_bytes::ByteBuf;
 
-use super::Search;
 use super::observe::{JOBS_MAX, out_paths};
+use super::{Search, lacking};
 use crate::api::disk::DiskKind;
 use crate::api::{JobView, Results};
 use crate::client::project::Tracked;
@@ -47,8 +47,9 @@ impl Search<'_> {
         for job in own.iter().take(JOBS_MAX) {
             found.extend(self.entry_of_own(job).await);
         }
-        for job in others.iter().filter(|job| job.state.is_ended()).take(JOBS_MAX) {
-            found.extend(self.entry_of_original(job).await);
+        let ended = others.iter().filter(|job| job.state.is_ended()).take(JOBS_MAX);
+        for (position, job) in ended.enumerate() {
+            found.extend(self.entry_of_original(job, position < lacking::JOBS_MAX).await);
         }
         for job in found.iter().rev() {
             self.index.add_if_new(job);
@@ -101,16 +102,21 @@ impl Search<'_> {
 
     /// The entry of a job of another directory, if this project was copied from there before the
     /// job's results had arrived. The sign is an earlier version of one of those results.
-    async fn entry_of_original(&self, job: &JobView) -> Option<IndexedJob> {
+    async fn entry_of_original(&self, job: &JobView, is_latest: bool) -> Option<IndexedJob> {
         let directory = Path::new(job.command_line.as_ref()?.directory.as_ref()?);
         let (root, indexed) =
             directory.ancestors().find_map(|root| Some((root, index_of(root).job(&job.id)?)))?;
-        let is_alike = out_paths(&indexed).any(|path| self.selection.reaches(path))
-            && self.has_entries_of(root);
+        if !self.has_entries_of(root) {
+            return None;
+        }
         let was_on_way = |copied: WallTime| {
             indexed.submitted <= copied && (!indexed.has_arrived || copied <= indexed.arrived)
         };
         let is_newer = self.time_of_birth().map_or(!indexed.has_arrived, was_on_way);
+        if !is_newer && is_latest && self.time_of_birth() >= Some(indexed.submitted) {
+            Box::pin(self.tell_lacking_in_copy(&indexed, &index_of(root))).await;
+        }
+        let is_alike = out_paths(&indexed).any(|path| self.selection.reaches(path));
         if !is_alike || !is_newer || job.node.is_none() && job.array.is_none() {
             return None;
         }

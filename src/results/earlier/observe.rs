@@ -101,7 +101,7 @@ impl Search<'_> {
     }
 
     /// The kept files of a job that the new job would find locally.
-    fn kept_of<'a>(&self, job: &'a IndexedJob) -> Vec<&'a Kept> {
+    pub(super) fn kept_of<'a>(&self, job: &'a IndexedJob) -> Vec<&'a Kept> {
         let kept = job.account.kept.iter();
         let kept =
             kept.filter(|kept| kept.reason.goes_to_next_job() || kept.reason == Reason::Yours);

@@ -30,15 +30,18 @@ pub(crate) fn is_by_product(path: &[u8]) -> bool {
     is_tool_cache(split(path).1)
 }
 
+/// Whether a path is in a folder to which a node moves the files from outside of the project.
+pub(crate) fn is_from_outside(path: &[u8]) -> bool {
+    [FROM_TEMPORARY, RESCUED].iter().any(|name| path.starts_with(name.as_bytes()))
+}
+
 /// Why a path may neither be written nor deleted, judged by its names.
 pub(super) fn reason_of_name(scope: Scope, path: &[u8]) -> Option<Reason> {
     let of_place = ancestors(path).filter_map(|above| match above {
         _ if below_outside(above) == Some(b"") => {
             (scope == Scope::Plain).then_some(Reason::Outside)
         }
-        _ if [FROM_TEMPORARY, RESCUED].iter().any(|name| above.starts_with(name.as_bytes())) => {
-            Some(Reason::Outside)
-        }
+        _ if is_from_outside(above) => Some(Reason::Outside),
         _ if is_among(split(above).1, INSTALLED) => Some(Reason::Installed),
         _ => is_hidden(above).then_some(Reason::Code),
     });

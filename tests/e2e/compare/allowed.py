@@ -48,7 +48,8 @@ class Case:
             return path.parent.name in folders and bool(re.fullmatch(names, path.name))
         named = re.findall(r"\bj\d+\b", f"{self.step.line} {self.difference.path}")
         is_summary = re.match(r"received |nothing to copy|no results|left on", self.line) or (
-            self.kind == "field" and re.search(r"[._](results|download)", self.difference.path)
+            self.kind == "field"
+            and re.search(r"[._](results|download|new_files)", self.difference.path)
         )
         return bool(is_summary) and any(
             it.name in named and it.folder in folders for it in self.jobs
@@ -61,7 +62,8 @@ class Case:
     def waits_for_an_answer(self) -> bool:
         """Whether a submission has taken as long as one question that its user ignores."""
         old, new = self.difference.old, self.difference.new
-        may_ask = self.has_terminal and not self.plan.is_auto and self.step.job is not None
+        submits = self.step.job is not None or self.step.line.startswith("gpuvine submit")
+        may_ask = self.has_terminal and not self.plan.is_auto and submits
         is_short = isinstance(old, int) and isinstance(new, int) and new - old <= QUESTION_SECONDS
         return self.kind == "seconds" and may_ask and self.step.answer is None and is_short
 
@@ -107,6 +109,9 @@ def credentials(case: Case) -> bool:
 def exported_variables(case: Case) -> bool:
     if case.waits_for_an_answer():
         return any(name in case.plan.exported for name in case.plan.named_variables)
+    if case.difference.path.endswith(".hint"):
+        lacked = case.plan.exported.keys() & case.plan.named_variables
+        return any(f"exported {name}," in str(case.difference.new) for name in lacked)
     return case.has_additions and case.is_variable()
 
 
@@ -169,6 +174,13 @@ def idle_gpus(case: Case) -> bool:
     )
 
 
+def old_torch(case: Case) -> bool:
+    is_refused = (
+        "2.4" in case.plan.files.get("requirements.txt", "") and "5090" in case.plan.gpus[0]
+    )
+    return is_refused and "UV_TORCH_BACKEND=cpu" in str(case.difference.new)
+
+
 ALLOWED: dict[str, Callable[[Case], bool]] = {
     "replaced results": replaced_results,
     "results in `dist/`": results_in_dist,
@@ -187,4 +199,5 @@ ALLOWED: dict[str, Callable[[Case], bool]] = {
     "blocked ports": blocked_ports,
     "piped secrets": lambda case: "outer spaces" in case.step.traits and case.kind == "output",
     "idle GPUs": idle_gpus,
+    "old torch": old_torch,
 }

@@ -158,3 +158,20 @@ async fn a_program_that_has_arrived_before_it_was_executable_is_built_again() {
     desk.prints("echo /dev/null > go.txt; gpuvine run --auto sh build.sh", &["it runs"]).await;
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn a_job_names_the_earlier_files_that_nothing_passes_on() {
+    if crate::support::lacks("git") {
+        return;
+    }
+    let script = "mkdir -p runs; echo 1 > runs/model; echo 1 > $1";
+    let desk = Desk::new(&[("write.sh", script)]).await;
+    let next = "gpuvine run -q --auto sh write.sh runs/model";
+
+    desk.run("git init -q; mkdir sub; cd sub; gpuvine run --out runs sh ../write.sh a.log").await;
+    desk.prints(next, &["the job starts without sub/a.log, which job "]).await;
+
+    desk.run("gpuvine run --auto sh write.sh kernel.cu; cp -a . ../copy").await;
+    desk.prints(&format!("cd ../copy; {next}"), &["the job starts without kernel.cu, "]).await;
+    desk.mesh.stop().await.unwrap();
+}

@@ -1,0 +1,119 @@
+//! Names the files of earlier jobs that a new job would find locally, and that no plan passes on:
+//! they were written outside of the project, or beside the `--out` paths of their job.
+
+use std::collections::BTreeSet;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use super::Search;
+use super::observe::{Lender, out_paths};
+use crate::api::{JobView, messages};
+use crate::model::files::{ancestors, is_in_or_at};
+use crate::model::folder::resolve;
+use crate::model::outside::below_outside;
+use crate::model::text::printable_bytes;
+use crate::results::index::{IndexedJob, ResultIndex};
+use crate::results::scope::{Scope, is_from_outside};
+use crate::results::unnamed::unnamed_paths;
+use crate::runtime::{FROM_TEMPORARY, RESCUED};
+
+/// So many of the latest jobs are looked at.
+pub(super) const JOBS_MAX: usize = 4;
+
+type Paths = BTreeSet<Vec<u8>>;
+
+impl Search<'_> {
+    /// Tells the user what the latest jobs of this project have and the new job lacks.
+    pub(super) async fn tell_lacking(&self, lenders: &[Lender]) {
+        let mut told = Paths::new();
+        for job in self.index.latest_jobs(JOBS_MAX) {
+            if !self.start.inherits_from_node(&job.id) {
+                let mut paths = self.lacking_of(&job, &self.index).await;
+                // A job whose results have not arrived has no account yet.
+                for lender in lenders.iter().filter(|lender| lender.indexed.id == job.id) {
+                    let listed = lender.listing.manifest.entries.iter();
+                    paths.extend(listed.filter_map(|entry| self.outside_folder(&entry.path)));
+                }
+                self.tell(&job, &(&paths - &told));
+                told.append(&mut paths);
+            }
+            if job.is_fresh {
+                break;
+            }
+        }
+    }
+
+    /// The same for a job of the directory of which this project is a copy. `index` is that of the
+    /// other directory.
+    pub(super) async fn tell_lacking_in_copy(&self, job: &IndexedJob, index: &ResultIndex) {
+        let mut paths = self.lacking_of(job, index).await;
+        let kept = self.kept_of(job).into_iter().filter(|kept| !kept.path.is_empty());
+        paths.extend(kept.map(|kept| kept.path.to_vec()));
+        self.tell(job, &paths);
+    }
+
+    async fn lacking_of(&self, job: &IndexedJob, index: &ResultIndex) -> Paths {
+        let kept = job.account.kept.iter();
+        let mut paths: Paths = kept.filter_map(|kept| self.outside_folder(&kept.path)).collect();
+        if job.scope() != Scope::Named {
+            return paths;
+        }
+
+        // `--out .` brings the outside files, but not to their place.
+        for folder in [FROM_TEMPORARY.into(), format!("{RESCUED}-0")] {
+            let files = index.files_in(folder.as_bytes());
+            let own = files.iter().filter(|(_, common)| common.job == job.id);
+            paths.extend(own.filter_map(|(path, _)| self.outside_folder(path)));
+        }
+        let is_result = |path: &[u8]| out_paths(job).any(|out| is_in_or_at(path, out));
+        if self.selection.literals().all(is_result) {
+            return paths;
+        }
+        let Ok(Some(ended)) = self.ended(&job.id).await else { return paths };
+        let start = folder_of_command(&ended, job);
+        for written in unnamed_paths(self.client, &ended).await {
+            let Some(path) = resolve(start.as_os_str().as_bytes(), &written) else { continue };
+            if is_from_outside(&path) {
+                paths.extend(self.outside_folder(&path));
+            } else if self.selection.reaches(&path) {
+                paths.insert(path);
+            }
+        }
+        paths
+    }
+
+    /// The folder in which a node keeps a path from outside of the project, if the new job may look
+    /// for that path. Most files in `/tmp` are scratch files.
+    fn outside_folder(&self, path: &[u8]) -> Option<Vec<u8>> {
+        let has_outside_result = self.selection.literals().any(|out| below_outside(out).is_some());
+        let is_wanted = has_outside_result
+            || self.start.infers_results() && path.starts_with(RESCUED.as_bytes());
+        let top = ancestors(path).last()?;
+        (is_from_outside(path) && is_wanted).then(|| top.to_vec())
+    }
+
+    fn tell(&self, job: &IndexedJob, paths: &Paths) {
+        if paths.is_empty() {
+            return;
+        }
+        let names = paths.iter().map(|path| match path {
+            _ if path.starts_with(RESCUED.as_bytes()) => "the files beside the project".into(),
+            _ if path.starts_with(FROM_TEMPORARY.as_bytes()) => "the files in /tmp".into(),
+            _ => printable_bytes(path),
+        });
+        self.progress.message(&format!(
+            "the job starts without {}, which job {} has written; to get them: gpuvine pull --all \
+             {1}; to pass such files on, name them with --out",
+            messages::list(names),
+            job.id
+        ));
+    }
+}
+
+/// Where a job was submitted, from the top of its project.
+fn folder_of_command(job: &JobView, indexed: &IndexedJob) -> PathBuf {
+    let directory = job.command_line.as_ref().and_then(|line| line.directory.as_deref());
+    let names: Vec<_> = Path::new(directory.unwrap_or_default()).iter().collect();
+    let depth = ancestors(&indexed.results.wanted.folder).count();
+    names[names.len().saturating_sub(depth)..].iter().collect()
+}
