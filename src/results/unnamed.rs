@@ -13,6 +13,7 @@ use super::wanted::has_results;
 use crate::api::client::Client;
 use crate::api::disk::{DiskItem, DiskKind, DiskTask};
 use crate::api::{DeliveryState, JobView};
+use crate::client::history::Submission;
 use crate::client::progress::Progress;
 use crate::client::task_files::TaskFiles;
 use crate::model::id::split_element;
@@ -53,8 +54,12 @@ async fn describe(
     if !job.state.is_ended() || job.node.is_none() && job.array.is_none() {
         return None;
     }
-    let account = account_of(&job.id).unwrap_or_default();
+    let account = account_of(&job.id);
+    let is_index_lost = account.is_none() && Submission::read(&job.id).is_some();
+    let account = account.unwrap_or_default();
     match job.details.new_files.as_deref() {
+        // Only the nodes still know what they keep.
+        Some(DeliveryState::Arrived(_)) if is_index_lost => {}
         Some(DeliveryState::Arrived(_)) if is_brief => return account.line(&job.id),
         Some(DeliveryState::Arrived(received)) => {
             let received = Some(received.clone()).filter(|text| !text.is_empty());

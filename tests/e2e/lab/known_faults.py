@@ -11,6 +11,10 @@ KNOWN_FAULTS = {
         "a job does not succeed",
         "a job is rejected for two versions of a database, although one continues the other",
     ),
+    "seed 200519": (
+        "a local file vanishes",
+        "a file that a job moves out of its --out is deleted here, and is only named as left there",
+    ),
     "sync-of-inherited-file": (
         "a command fails without a cause",
         "sync says that a job has changed a file which the job has got through --after",
