@@ -293,11 +293,33 @@ impl Upload<'_> {
         }
     }
 
+    /// Tells the user that `--out .` does not send the earlier results behind a link.
+    fn warn_of_links(&self, root: &Path, left_out: &[LeftOut]) {
+        let sends_all_results = self.start.earlier().is_some_and(|earlier| {
+            earlier.includes_code && !earlier.is_inferred && earlier.bytes_max.is_some()
+        });
+        if !sends_all_results {
+            return;
+        }
+        let links = left_out.iter().filter(|entry| entry.why.starts_with(LINK_TO));
+        let folders = links.filter(|link| {
+            link.at.is_dir() && !self.start.supplies(link.at.strip_prefix(root).unwrap_or(&link.at))
+        });
+        let names = messages::list(folders.map(|link| printable(&link.path)));
+        if !names.is_empty() {
+            self.progress.message(&format!(
+                "the job starts without the files behind the link {names}; to send them, name the \
+                 link with --out or --data"
+            ));
+        }
+    }
+
     /// Tells the user how many files and bytes were sent, and what not.
     fn tell(&self, project: &Project, manifest: &Manifest, way: &Way, left_out: &[LeftOut]) {
         let receipt = receipt(manifest, way, left_out, |path| self.counts(path).into());
         receipt.inspect(|receipt| receipt.tell("", self));
         self.warn(&project.root, left_out);
+        self.warn_of_links(&project.root, left_out);
     }
 }
 

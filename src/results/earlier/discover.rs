@@ -87,7 +87,10 @@ impl Search<'_> {
         match Arrival::of(job, None) {
             Arrival::Coming | Arrival::Late => return Some(indexed),
             Arrival::Unknown if !job.state.is_ended() => return (!is_plain).then_some(indexed),
-            Arrival::Ended if !is_plain => return None,
+            Arrival::Ended if !is_plain => {
+                Box::pin(self.tell_lacking_without_index(job, &indexed)).await;
+                return None;
+            }
             _ if job.files_removed.is_some() || job.node.is_none() => return None,
             _ => {}
         }

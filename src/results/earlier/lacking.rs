@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::Search;
 use super::observe::{Lender, out_paths};
+use crate::api::disk::DiskKind;
 use crate::api::{JobView, messages};
 use crate::model::files::{ancestors, is_in_or_at};
 use crate::model::folder::resolve;
@@ -50,6 +51,24 @@ impl Search<'_> {
         let kept = self.kept_of(job).into_iter().filter(|kept| !kept.path.is_empty());
         paths.extend(kept.map(|kept| kept.path.to_vec()));
         self.tell(job, &paths);
+    }
+
+    /// The same for a job whose results have arrived, and whose account was lost with the index.
+    pub(super) async fn tell_lacking_without_index(&self, job: &JobView, indexed: &IndexedJob) {
+        if indexed.scope() == Scope::Named {
+            return self.tell(indexed, &self.lacking_of(indexed, &self.index).await);
+        }
+        let items = self.client.items_of(&job.id, job.node.as_deref()).await;
+        if items.iter().any(|(_, item)| item.kind == DiskKind::Unnamed) {
+            self.tell_left_on_node(&job.id);
+        }
+    }
+
+    pub(super) fn tell_left_on_node(&self, job: &str) {
+        self.progress.message(&format!(
+            "the job starts without the files that job {job} has left on its node; to get them: \
+             gpuvine pull {job}"
+        ));
     }
 
     async fn lacking_of(&self, job: &IndexedJob, index: &ResultIndex) -> Paths {

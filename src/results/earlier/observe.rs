@@ -148,11 +148,7 @@ impl Search<'_> {
                 kept_later.extend(kept.iter().map(|kept| &kept.path));
                 keeping_code += 1;
                 if keeping_code > KEEPING_CODE_MAX {
-                    self.progress.message(&format!(
-                        "the job starts without the files that job {0} has left on its node; to \
-                         get them: gpuvine pull {0}",
-                        job.id
-                    ));
+                    self.tell_left_on_node(&job.id);
                     self.index.give_up(&job.id);
                     continue;
                 }

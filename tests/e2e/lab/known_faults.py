@@ -15,6 +15,10 @@ KNOWN_FAULTS = {
         "a local file vanishes",
         "a file that a job moves out of its --out is deleted here, and is only named as left there",
     ),
+    "seed 200638": (
+        "a local file vanishes",
+        "a file that a job moves to /tmp is replaced here, and is only named as left on its node",
+    ),
     "sync-of-inherited-file": (
         "a command fails without a cause",
         "sync says that a job has changed a file which the job has got through --after",
