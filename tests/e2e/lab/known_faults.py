@@ -19,6 +19,14 @@ KNOWN_FAULTS = {
         "a local file vanishes",
         "a file that a job moves to /tmp is replaced here, and is only named as left on its node",
     ),
+    "seed 200717": (
+        "a job starts without an earlier result",
+        "after the index was deleted, a job silently lacks the code that a plain job has left",
+    ),
+    "seed 200731": (
+        "a file is neither here nor named",
+        "after the index was deleted, wait does not name the code that a job with --auto has left",
+    ),
     "sync-of-inherited-file": (
         "a command fails without a cause",
         "sync says that a job has changed a file which the job has got through --after",
