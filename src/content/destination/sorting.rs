@@ -116,8 +116,10 @@ impl Directory for Survey<'_> {
     }
 
     fn has_same(&self, entry: &Entry) -> bool {
-        self.destination.holds(entry)
-            && (!is_built_program(entry) || self.destination.is_executable(&entry.path))
+        let is_unfinished = is_built_program(entry)
+            && self.destination.is_own(&entry.path)
+            && !self.destination.is_executable(&entry.path);
+        self.destination.holds(entry) && !is_unfinished
     }
 
     fn is_cut(&self, entry: &Entry) -> bool {

@@ -84,7 +84,7 @@ TABLE = {
     "data is shared elsewhere": Excuse(
         WARNING, rf"--data sends {PLACES} as it is here", causes.data_is_shared
     ),
-    # These three must be true, but they excuse no read.
+    # These four must be true, but they excuse no read.
     "copy of a shared path": Excuse(
         WARNING, rf"the job gets {PLACES} as it is here, but your jobs", causes.places_were_shared
     ),
@@ -92,6 +92,9 @@ TABLE = {
         WARNING,
         r"(has written a newer version; .* mv --|an earlier job has left) (?P<path>\S+) ",
         causes.path_exists,
+    ),
+    "version left on a node": Excuse(
+        WARNING, r"starts with your (?P<path>\S+), and not with the version of", causes.path_exists
     ),
     "deleted result": Excuse(
         WARNING,
