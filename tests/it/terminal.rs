@@ -206,6 +206,15 @@ async fn a_stopped_task_is_continued_to_end_well() {
     ends_with(7, "trap 'exit 7' TERM; echo > $0; kill -STOP $$; while :; do sleep 1; done").await;
 }
 
+#[deadline::test]
+async fn ctrl_c_ends_a_script_whose_trap_for_sigterm_would_let_it_go_on() {
+    let traps = "trap 'echo cleanup' TERM; echo > $0; cat ${0%/*}/go; exit 0";
+    let function = "clean() { rm -f lock; }; trap clean TERM EXIT; echo > $0; cat ${0%/*}/go; true";
+    for script in [traps, function, &format!("exec sh -c '{}' $0", traps.replace('\'', "\""))] {
+        ends_with(130, script).await;
+    }
+}
+
 /// Before the fix, Python was ended by SIGTERM and could not save its work.
 #[deadline::test]
 async fn a_program_that_handles_only_sigint_gets_that() {

@@ -124,13 +124,12 @@ impl Running {
             match reaped {
                 // After it was reaped, its process id may be reused.
                 Ok(Some((pid, status))) if pid == self.child.pid && self.outcome.is_none() => {
-                    let was_interrupted =
-                        self.stopping.as_ref().is_some_and(|stopping| stopping.replaces_interrupt);
+                    let is_interrupt = |signal| {
+                        self.stopping.as_ref().is_some_and(|it| it.stands_for_interrupt(signal))
+                    };
                     let outcome = match (status.exit_status(), status.terminating_signal()) {
                         (Some(code), _) => Outcome::Exited { code },
-                        (None, Some(signal))
-                            if was_interrupted && signal == Signal::TERM.as_raw() =>
-                        {
+                        (None, Some(signal)) if is_interrupt(signal) => {
                             Outcome::Signaled { signal: Signal::INT.as_raw() }
                         }
                         (None, Some(signal)) => Outcome::Signaled { signal },

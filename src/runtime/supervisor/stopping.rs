@@ -5,15 +5,17 @@
 //! A wrapper, such as a shell, would not pass the signal on, so its children are asked with it.
 //! No process gets SIGTERM twice: that could interrupt its cleanup.
 
+mod traps;
+
 use std::collections::HashSet;
 use std::fs;
-use std::io::Read as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
+use self::traps::Script;
 use crate::fs::logs::{is_log, is_record};
 use crate::model::time::{Duration, Instant};
 use crate::runtime::STEPS;
@@ -31,8 +33,9 @@ const LAUNCHERS: [&str; 6] = ["dumb-init", "micromamba", "pixi", "starter", "tim
 const PYTHON_LAUNCHERS: [&str; 4] =
     ["accelerate", "torch.distributed.launch", "torch.distributed.run", "torchrun"];
 
-/// Most bytes of a script that are searched for a `trap`.
-const SCRIPT_MAX: u64 = 256 * 1024;
+/// Ends a paused shell whose `trap` for SIGTERM would let its script go on. The shell still runs a
+/// `trap` for EXIT, and the shell above it prints no message.
+const ENDS_SCRIPT: Signal = Signal::PIPE;
 
 /// Time between two looks at the processes. Only the end of a child wakes a supervisor.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -61,10 +64,12 @@ pub(super) struct Stopping {
     /// Shells that are stopped until their commands have ended, and then get SIGTERM. When a shell
     /// below a launcher ends, Apptainer removes the container, and `torchrun` ends the workers.
     paused: HashSet<Pid>,
+    /// Those of them that get [`ENDS_SCRIPT`] in the place of SIGTERM.
+    unyielding: HashSet<Pid>,
     /// Whether Ctrl-C has paused a shell.
-    has_paused_bash: bool,
-    /// Whether a shell gets that SIGTERM in the place of SIGINT.
-    pub(super) replaces_interrupt: bool,
+    has_paused_script: bool,
+    /// Whether such a shell gets its signal in the place of SIGINT.
+    replaces_interrupt: bool,
 }
 
 /// Who handles SIGTERM, and so may save.
@@ -97,9 +102,15 @@ impl Stopping {
             deferred: HashSet::new(),
             readers: HashSet::new(),
             paused: HashSet::new(),
-            has_paused_bash: false,
+            unyielding: HashSet::new(),
+            has_paused_script: false,
             replaces_interrupt: false,
         }
+    }
+
+    /// Whether a terminal would have ended the command with SIGINT, and not with this signal.
+    pub(super) fn stands_for_interrupt(&self, signal: i32) -> bool {
+        self.replaces_interrupt && [Signal::TERM, ENDS_SCRIPT].map(Signal::as_raw).contains(&signal)
     }
 
     /// Asks the processes whose turn it is. `main` is the command, unless it has ended.
@@ -116,12 +127,13 @@ impl Stopping {
             if tree.cuts_off(&rest) {
                 self.handling = Some(Handling::CutOff);
             }
-            signal(&rest, Signal::TERM);
+            self.terminate(rest);
             self.look_at = None;
             return;
         }
         let is_done = |shell: &Pid| tree.children(*shell).all(|it| self.readers.contains(&it));
-        signal(&self.paused.extract_if(is_done).collect::<Vec<_>>(), Signal::TERM);
+        let done = self.paused.extract_if(is_done).collect();
+        self.terminate(done);
         let due = self.due(&tree, main, is_half_time);
         let due = self.with_wrapped(&tree, due);
         self.note_handling(&tree, &due);
@@ -129,6 +141,12 @@ impl Stopping {
         let children = tree.0.iter().filter(|(_, parent)| self.asked.contains(parent));
         self.heirs.extend(children.map(|(child, _)| child));
         self.look_at = Some(now + LOOK_EVERY.min(grace / 10));
+    }
+
+    fn terminate(&self, pids: Vec<Pid>) {
+        for pid in pids {
+            signal(&[pid], if self.unyielding.contains(&pid) { ENDS_SCRIPT } else { Signal::TERM });
+        }
     }
 
     /// Whether a process has got its signal, or needs none.
@@ -147,7 +165,7 @@ impl Stopping {
         let orphans = tree.children(getpid()).filter(|pid| is_saved || self.heirs.contains(pid));
         let deferred = tree.all().filter(|pid| is_half_time && self.deferred.contains(pid));
         let mut due: Vec<Pid> = orphans.chain(deferred).collect();
-        if self.has_paused_bash {
+        if self.has_paused_script {
             // A shell may have started another command just before it was paused.
             due.extend(self.paused.iter().flat_map(|shell| tree.children(*shell)));
         }
@@ -234,29 +252,35 @@ impl Stopping {
         // All are chosen first: what a process handles changes when its shell gets a signal.
         let mut chosen: Vec<(Pid, Signal)> =
             due.iter().map(|pid| (*pid, signal_for(*pid))).collect();
-        if interrupts && self.deferred.is_empty() {
-            chosen.retain(|(pid, chosen)| !self.pause_bash(*pid, *chosen));
+        if self.interrupts && self.deferred.is_empty() {
+            chosen.retain(|(pid, chosen)| !self.pause_script(*pid, *chosen, interrupts));
         }
         for (pid, chosen) in chosen {
             signal(&[pid], chosen);
         }
     }
 
-    /// Pauses a bash after Ctrl-C if its signal would not have the same effect as in a terminal.
-    /// Returns whether the process is paused.
-    fn pause_bash(&mut self, pid: Pid, chosen: Signal) -> bool {
+    /// Pauses a shell after Ctrl-C if its signal would not have the same effect as in a terminal.
+    /// `is_interrupted` says whether a command gets SIGINT. Returns whether the process is paused.
+    fn pause_script(&mut self, pid: Pid, chosen: Signal, is_interrupted: bool) -> bool {
+        if !is_shell(pid) {
+            return false;
+        }
+        let script = Script::of(pid);
+        let is_unyielding = handles_term(pid) && script.goes_on_after_term();
+        let is_interrupted_bash = is_interrupted && program(pid) == "bash";
         // A spared reader exits with 0, so bash concludes that its command has handled SIGINT.
-        let would_go_on = chosen == Signal::INT && !self.readers.is_empty();
+        let would_go_on = is_interrupted_bash && chosen == Signal::INT && !self.readers.is_empty();
         // After SIGTERM, bash runs a `trap` for EXIT while its command still saves.
-        let would_clean_up = chosen == Signal::TERM && handles_term(pid);
-        let is_paused = (would_go_on || would_clean_up)
-            && program(pid) == "bash"
-            && !traps_interrupts(pid)
+        let would_clean_up = is_interrupted_bash && chosen == Signal::TERM && handles_term(pid);
+        let is_paused = (is_unyielding || would_go_on || would_clean_up)
+            && !script.traps_interrupts()
             && kill_process(pid, Signal::STOP).is_ok();
         if is_paused {
             self.paused.insert(pid);
-            self.has_paused_bash = true;
-            self.replaces_interrupt |= would_go_on;
+            self.unyielding.extend(is_unyielding.then_some(pid));
+            self.has_paused_script = true;
+            self.replaces_interrupt |= is_unyielding || would_go_on;
         }
         is_paused
     }
@@ -287,40 +311,6 @@ fn handles_term(pid: Pid) -> bool {
 fn can_pass_on(shell: Pid, children: &[Pid]) -> bool {
     let is_in_background = |child: &Pid| Dispositions::of(*child).ignores(Signal::QUIT);
     handles_term(shell) && children.iter().all(is_in_background)
-}
-
-/// Whether the script of a shell has a `trap` for SIGINT. Only its text can tell, because bash
-/// handles that signal whenever it waits. Bash keeps its script open with the number 255.
-fn traps_interrupts(shell: Pid) -> bool {
-    ["cmdline", "fd/255"].into_iter().any(|name| {
-        let file = PathBuf::from(format!("/proc/{shell}/{name}"));
-        let mut text = Vec::new();
-        // The script may also be a pipe, whose content belongs to the shell.
-        if file.is_file() {
-            let _ = fs::File::open(file).map(|file| file.take(SCRIPT_MAX).read_to_end(&mut text));
-        }
-        has_trap_of_interrupts(&String::from_utf8_lossy(&text))
-    })
-}
-
-fn has_trap_of_interrupts(script: &str) -> bool {
-    let is_interrupt =
-        |word: &str| ["2", "INT", "SIGINT"].iter().any(|name| word.eq_ignore_ascii_case(name));
-    script.match_indices("trap ").any(|(at, name)| {
-        let before = script[..at].rsplit(['\n', '\0']).next().unwrap_or_default();
-        let is_command =
-            !before.trim_start().starts_with('#') && !before.ends_with(char::is_alphanumeric);
-        let signals = trapped_signals(&script[at + name.len()..]).unwrap_or_default();
-        is_command && signals.split_whitespace().any(is_interrupt)
-    })
-}
-
-/// The list of signals in a text that starts with the arguments of `trap`.
-fn trapped_signals(arguments: &str) -> Option<&str> {
-    let arguments = arguments.trim_start().trim_start_matches("-- ");
-    let end_of_action = arguments.chars().next().filter(|sign| "'\"".contains(*sign));
-    let (_, signals) = arguments.get(1..)?.split_once(end_of_action.unwrap_or(' '))?;
-    signals.split([';', '&', '|', '#', '\n', '\0']).next()
 }
 
 /// Python is such a program: it raises `KeyboardInterrupt`, and can then save its work.
@@ -396,24 +386,4 @@ fn writes_own_file(pid: Pid, parent: Pid) -> bool {
 fn pipe(pid: Pid, descriptor: u8) -> Option<PathBuf> {
     let file = fs::read_link(format!("/proc/{pid}/fd/{descriptor}")).ok()?;
     file.to_str()?.starts_with("pipe:").then_some(file)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_signals_of_a_trap_count() {
-        for (script, expected) in [
-            ("trap save INT", true),
-            ("bash\0-c\0trap 'a; b' term sigint; train\0", true),
-            ("set -e\ntrap -- \"\n  save\n\" 2 15\n", true),
-            ("trap 'echo INT' EXIT; train --gpus 2", false),
-            ("trap clean EXIT # not INT", false),
-            ("  # trap save INT", false),
-            ("bootstrap x INT", false),
-        ] {
-            assert_eq!(has_trap_of_interrupts(script), expected, "{script}");
-        }
-    }
 }
