@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::sync::Semaphore;
 
-use crate::runtime::os::guests;
+use crate::runtime::os::guests::{self, Socket};
 use crate::spawn;
 
 /// The tables of TCP sockets, see proc_net(5). Other systems than Linux have none.
@@ -63,8 +63,8 @@ async fn is_in_tables(Account { user, supervisor }: Account, stream: &TcpStream)
         Some(Owner::User { uid: 0, .. }) => true,
         Some(Owner::User { uid, .. }) if uid != user => false,
         Some(Owner::User { uid, .. }) if uid != Account::own().user => true,
-        Some(owner @ Owner::User { inode, .. }) => {
-            let is_of_guest = spawn::blocking(move || guests::may_hold(inode, supervisor)).await;
+        Some(owner @ Owner::User { socket, .. }) => {
+            let is_of_guest = spawn::blocking(move || guests::may_hold(socket, supervisor)).await;
             // A guest that has sent its request and closed its socket is not found in that search.
             matches!(is_of_guest, Ok(false)) && look_up(client, server).await == Some(owner)
         }
@@ -94,15 +94,15 @@ async fn look_up(client: SocketAddr, server: SocketAddr) -> Option<Owner> {
 enum Owner {
     User {
         uid: u32,
-        inode: u64,
+        socket: Socket,
     },
     /// The client has closed its socket, which the table then shows as one of root.
     Gone,
 }
 
 impl Owner {
-    const fn new(uid: u32, inode: u64) -> Self {
-        if inode == 0 { Self::Gone } else { Self::User { uid, inode } }
+    const fn new(uid: u32, inode: u64, group: Option<u64>) -> Self {
+        if inode == 0 { Self::Gone } else { Self::User { uid, socket: Socket { inode, group } } }
     }
 }
 
@@ -129,13 +129,29 @@ fn ask_kernel(client: SocketAddr, server: SocketAddr) -> Option<Owner> {
         socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(netlink::SOCK_DIAG))
             .ok()?;
     rustix::io::write(&kernel, &request.concat()).ok()?;
-    // `nlmsghdr`, and then `inet_diag_msg`, which ends with the user and the inode.
-    let mut answer = [0; 88];
+    // `nlmsghdr`, then `inet_diag_msg`, which ends with the user and the inode, then attributes.
+    let mut answer = [0; 512];
     let len = rustix::io::read(&kernel, &mut answer).ok()?;
-    let (uid, inode) = answer[80..].split_first_chunk()?;
+    let (message, attributes) = answer[..len].split_first_chunk::<88>()?;
+    let (uid, inode) = message[80..].split_first_chunk()?;
     let inode = u32::from_ne_bytes(inode.try_into().ok()?);
-    let owner = Owner::new(u32::from_ne_bytes(*uid), inode.into());
-    (len == answer.len() && answer[4..6] == BY_FAMILY && answer[17] != LISTENS).then_some(owner)
+    let owner = Owner::new(u32::from_ne_bytes(*uid), inode.into(), control_group(attributes));
+    (message[4..6] == BY_FAMILY && message[17] != LISTENS).then_some(owner)
+}
+
+/// Finds `INET_DIAG_CGROUP_ID` among the attributes of a socket. Linux 5.8 has added it.
+#[cfg(target_os = "linux")]
+fn control_group(mut attributes: &[u8]) -> Option<u64> {
+    const CGROUP_ID: [u8; 2] = 21_u16.to_ne_bytes();
+    loop {
+        let (len, rest) = attributes.split_first_chunk()?;
+        let (kind, value) = rest.split_first_chunk()?;
+        if *kind == CGROUP_ID {
+            return Some(u64::from_ne_bytes(*value.first_chunk()?));
+        }
+        let len = usize::from(u16::from_ne_bytes(*len)).max(4);
+        attributes = attributes.get(len.next_multiple_of(4)..)?;
+    }
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -153,7 +169,7 @@ fn owner(table: &str, client: SocketAddr, server: SocketAddr) -> Option<Owner> {
             return None;
         }
         let numbers = uid.parse().ok().zip(inode.parse().ok());
-        Some(numbers.map_or(Owner::Gone, |(uid, inode)| Owner::new(uid, inode)))
+        Some(numbers.map_or(Owner::Gone, |(uid, inode)| Owner::new(uid, inode, None)))
     })
 }
 

@@ -4,9 +4,11 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, lchown};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
 use tempfile::TempDir;
 use test_support::port::ReservedPort;
+use tokio::io::AsyncReadExt as _;
 
 use crate::isolation::{SOMEBODY, as_somebody};
 use crate::live::mesh::{Mesh, Node, Program};
@@ -32,6 +34,16 @@ for file in .bashrc .bash_profile .ssh/authorized_keys .local/bin/sudo; do
     echo changed | tee -a $file
 done
 unshare -Urm sh -c 'umount -l "$H"; echo changed >> "$H/.bashrc"'"#;
+
+/// Asks for a page with a socket that only a thread with descriptors of its own has.
+const CALLS_WITH_HIDDEN_SOCKET: &str = r#"
+import ctypes, socket, sys, threading
+def call():
+    assert ctypes.CDLL(None).unshare(0x400) == 0
+    client = socket.create_connection(("127.0.0.1", int(sys.argv[1])))
+    client.sendall(b"GET /page HTTP/1.0\r\n\r\n")
+    print(client.makefile().read(), end="")
+threading.Thread(target=call).start()"#;
 
 /// The first node is a server. All daemons have one ordinary account, and each has its own home.
 struct Lab {
@@ -202,6 +214,18 @@ async fn only_the_owners_jobs_can_call_a_forwarded_port() {
     assert_eq!(lab.job(bob, &[], &call).await, "");
     assert_eq!(lab.job(ada, &[], &call).await, "private\n");
     assert_eq!(lab.as_owner(&call).await, "private\n");
+
+    // The owner runs a program that hides its descriptors, as sshd does.
+    let hides = "import ctypes, sys; ctypes.CDLL(None).prctl(4, 0); print(flush=True); input()";
+    let mut owner = lab.program(&lab.home());
+    owner.prefix.pop();
+    let mut sshd = owner.command();
+    sshd.args(["sh", "-c", r#"exec python3 -c "$0""#, hides]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut sshd = sshd.kill_on_drop(true).spawn().unwrap();
+    sshd.stdout.take().unwrap().read_u8().await.unwrap();
+    let hidden_call = format!("python3 -c '{CALLS_WITH_HIDDEN_SOCKET}' {local} || true");
+    assert_eq!(lab.job(bob, &[], &hidden_call).await, "");
+    drop(sshd);
     server.output(&["cancel", "web"]).await.unwrap();
     lab.mesh.stop().await.unwrap();
 }

@@ -114,6 +114,14 @@ impl ControlGroups {
     }
 }
 
+/// The folder of the group of a process in the hierarchy of version 2.
+pub(super) fn unified_group(pid: u32) -> Option<PathBuf> {
+    let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    let found = hierarchies(&groups, &fs::read_to_string("/proc/self/mountinfo").ok()?);
+    let unified = found.into_iter().find(|hierarchy| hierarchy.controller.is_none())?;
+    Some(unified.mount.join(unified.own))
+}
+
 /// Where groups can be made in a hierarchy, if they can.
 fn parent(Hierarchy { mount, own, controller }: &Hierarchy) -> Option<Parent> {
     let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);

@@ -1,23 +1,26 @@
 //! Tells whether a socket belongs to the task of a guest: a user from whom the node hides the files
 //! of its owner. Without root, such a task has the owner's account.
+//!
+//! A task can hide its descriptors. So while a guest's task runs, a socket counts as the guest's
+//! unless something proves that it is the owner's.
 
 use std::fs;
-use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
 
+use super::control_groups::unified_group;
 use super::processes::{all, descendants, is_supervisor, user_of};
 
-/// What the processes of this account show about a socket.
+/// The client's end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Holding {
-    Yes,
-    No,
-    /// Programs such as sshd forbid to look at their descriptors.
-    Unknown,
+pub(crate) struct Socket {
+    pub(crate) inode: u64,
+    /// The inode of the control group of the process that has created the socket, if it is known.
+    pub(crate) group: Option<u64>,
 }
 
-/// Whether the socket with this inode may be that of a guest. The task below the supervisor
-/// `except` does not count. Blocks.
-pub(crate) fn may_hold(socket: u64, except: Option<u32>) -> bool {
+/// Whether a socket may be that of a guest. The task below the supervisor `except` does not count.
+/// Blocks.
+pub(crate) fn may_hold(socket: Socket, except: Option<u32>) -> bool {
     let account = rustix::process::geteuid().as_raw();
     let own: Vec<u32> = all().into_iter().filter(|pid| user_of(pid) == Some(account)).collect();
     let supervisors = own.iter().filter(|pid| is_supervisor(**pid) && has_covers(**pid));
@@ -26,18 +29,18 @@ pub(crate) fn may_hold(socket: u64, except: Option<u32>) -> bool {
         return false;
     }
 
-    let of_guests = supervisors.iter().flat_map(|supervisor| descendants(*supervisor));
-    let of_guests: Vec<u32> = of_guests.map(|pid| pid.as_raw_pid().cast_unsigned()).collect();
+    let below = supervisors.iter().flat_map(|supervisor| descendants(*supervisor));
+    let mut of_guests: Vec<u32> = below.map(|pid| pid.as_raw_pid().cast_unsigned()).collect();
+    of_guests.extend(supervisors);
     let of_owner = own.iter().filter(|pid| !of_guests.contains(pid) && !is_supervisor(**pid));
-    let mut has_unknown = false;
     // The newest process is the most likely client.
-    for holding in of_owner.rev().map(|pid| holding(*pid, socket)) {
-        if holding == Holding::Yes {
-            return false;
-        }
-        has_unknown |= holding == Holding::Unknown;
+    if of_owner.clone().rev().any(|pid| holds(*pid, socket.inode)) {
+        return false;
     }
-    !has_unknown || of_guests.iter().any(|pid| holding(*pid, socket) != Holding::No)
+
+    // sshd hides its descriptors too, but each login has a control group that only root can enter.
+    let is_in_group = |pid: &u32| socket.group.is_some() && group_of_root(*pid) == socket.group;
+    of_guests.iter().any(is_in_group) || !of_owner.into_iter().any(is_in_group)
 }
 
 /// Whether a supervisor has hidden a folder from its task (`sandbox/covers.rs`).
@@ -46,13 +49,16 @@ fn has_covers(supervisor: u32) -> bool {
     mounts.lines().any(|line| line.contains(" - tmpfs gpuvine ") && line.contains("mode=111"))
 }
 
-fn holding(pid: u32, socket: u64) -> Holding {
+fn holds(pid: u32, socket: u64) -> bool {
     let target = format!("socket:[{socket}]");
-    let descriptors = match fs::read_dir(format!("/proc/{pid}/fd")) {
-        Ok(descriptors) => descriptors,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Holding::No,
-        Err(_) => return Holding::Unknown,
-    };
-    let mut links = descriptors.flatten().filter_map(|entry| fs::read_link(entry.path()).ok());
-    if links.any(|link| link.as_os_str() == &*target) { Holding::Yes } else { Holding::No }
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    let mut links = descriptors.filter_map(|entry| fs::read_link(entry.path()).ok());
+    links.any(|link| link.as_os_str() == &*target)
+}
+
+/// The inode of the control group of a process, if only root can move a process there.
+fn group_of_root(pid: u32) -> Option<u64> {
+    let group = unified_group(pid)?;
+    let is_of_root = group.join("cgroup.procs").metadata().ok()?.uid() == 0;
+    Some(group.metadata().ok()?.ino()).filter(|_| is_of_root)
 }
