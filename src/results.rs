@@ -22,7 +22,7 @@
 //! `content/destination.rs`, which gives the files of a checkpoint their names together.
 //!
 //! The index (`index.rs`) stores the accounts and the hashes of one project. Without the index, a
-//! result may get a second name, and only the nodes know what they keep. No file is lost.
+//! result may get a second name, and `rebuild.rs` asks the nodes what they keep. No file is lost.
 
 pub(crate) mod account;
 pub(crate) mod arrival;
@@ -33,6 +33,7 @@ pub(crate) mod indexes;
 pub(crate) mod lending;
 pub(crate) mod limits;
 mod plan;
+mod rebuild;
 pub(crate) mod rule;
 pub(crate) mod scope;
 pub(crate) mod unnamed;

@@ -1,14 +1,15 @@
 //! The download of results: applies the scope and the rule, flushes the files, records the account,
 //! and confirms to the nodes what they may remove.
 
+mod deletions;
 mod elements;
 mod plain;
 mod report;
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::sync::Arc;
 
+use self::deletions::{deletions, moved_out};
 pub(crate) use self::report::{Received, nodes_of};
 use super::account::Account;
 use super::index::{IndexedJob, ResultIndex};
@@ -23,7 +24,6 @@ use crate::content::ranks::why_all_is_missing;
 use crate::content::{Destination, Guard, Selection};
 use crate::fs::lane::Lane;
 use crate::model::compat::features::Release;
-use crate::model::compat::reasons::Omission;
 use crate::model::compat::sentences::Sentence;
 use crate::model::id::split_element;
 use crate::model::results::{Results, Wanted};
@@ -281,6 +281,9 @@ impl Download {
                 deleted.clear();
             }
         }
+        if self.scope() == Scope::Named && !origin.is_early && !origin.is_pulled {
+            deleted = &deleted - &moved_out(&deleted, files, &wanted, &destination).await;
+        }
         if !deleted.is_empty() {
             Lane::new(1).run(move || destination.remove_all(&deleted)).await?;
         }
@@ -297,40 +300,6 @@ impl Download {
             Code::NoResults.error(format!("cannot write results to {root}: {error}")).into()
         })
     }
-}
-
-/// The paths to which the rule is applied as deletions, after a transfer.
-fn deletions(
-    destination: &Destination,
-    origin: &Origin,
-    (has_some, left_out): &Fetched,
-) -> BTreeSet<Vec<u8>> {
-    // The user must not end up with neither the old checkpoint nor the new one.
-    let has_lost =
-        !origin.is_early && left_out.iter().any(|(_, why)| Omission::parse(why) != Omission::Link);
-    if !has_some || has_lost || origin.is_pulled && !origin.deletes {
-        return BTreeSet::new();
-    }
-
-    let has_succeeded = origin.has_succeeded && !origin.follows_failure;
-    let mut deleted = BTreeSet::new();
-    // Without new results, the node may have lost them, or the job may have failed after it had
-    // cleaned up.
-    if origin.deletes && (has_succeeded || destination.has_got_files()) {
-        deleted = destination.deleted(origin.attempt, has_succeeded, left_out);
-    }
-    if !origin.is_early {
-        deleted.extend(destination.confirmed_deletions(left_out));
-    }
-
-    // The job may have moved a deleted file into a kept one.
-    let (_, left) = destination.latest();
-    if left.values().any(Option::is_some) {
-        let is_rotated = destination.is_rotated();
-        deleted.retain(|path| is_rotated(path));
-        deleted.extend(destination.unfinished_programs());
-    }
-    deleted
 }
 
 /// Tells nodes that the user has their results, except for those that the account lists as kept.

@@ -8,7 +8,10 @@ use serde_bytes::ByteBuf;
 use tokio::time::timeout;
 
 use super::account::Account;
+use super::arrival::Arrival;
 use super::indexes::account_of;
+use super::rebuild::account_from_node;
+use super::scope::{Reason, Scope};
 use super::wanted::has_results;
 use crate::api::client::Client;
 use crate::api::disk::{DiskItem, DiskKind, DiskTask};
@@ -56,6 +59,11 @@ async fn describe(
     }
     let account = account_of(&job.id);
     let is_index_lost = account.is_none() && Submission::read(&job.id).is_some();
+    if is_index_lost && job.details.infers_results && Arrival::of(&job, None) == Arrival::Ended {
+        let account = timeout(NAMED_WITHIN / 2, account_from_node(client, &job, Scope::Agreed));
+        let account = account.await.unwrap_or_else(|_| Some(Account::of_all(Reason::Code)));
+        return account?.kept_line(&job.id);
+    }
     let account = account.unwrap_or_default();
     match job.details.new_files.as_deref() {
         // Only the nodes still know what they keep.

@@ -112,7 +112,7 @@ impl Destination {
         })
     }
 
-    pub(super) fn given(&self, here: &[u8]) -> Vec<FileHash> {
+    pub(crate) fn given(&self, here: &[u8]) -> Vec<FileHash> {
         let path = Bytes::new(here);
         let of_node = self.state.lock().appendix.replaced.get(path).copied();
         let of_submission =

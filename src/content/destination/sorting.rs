@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use rustix::fs::FileType;
+use rustix::fs::{FileType, Stat};
 
 use super::Destination;
 use crate::content::checkpoint::{is_state, letters};
@@ -70,17 +70,11 @@ impl Destination {
             Here::Obstacle
         } else if self.is_unedited_download(path, &found) {
             Here::Download
-        } else if self.is_executable(path) {
+        } else if is_executable(&found) {
             Here::OwnProgram
         } else {
             Here::OwnFile
         }
-    }
-
-    fn is_executable(&self, path: &[u8]) -> bool {
-        self.look(path).is_some_and(|found| {
-            FileType::from_raw_mode(found.st_mode).is_file() && found.st_mode & 0o100 != 0
-        })
     }
 
     /// The programs that stay on their node, and that have arrived here while they were being
@@ -118,7 +112,7 @@ impl Directory for Survey<'_> {
     fn has_same(&self, entry: &Entry) -> bool {
         let is_unfinished = is_built_program(entry)
             && self.destination.is_own(&entry.path)
-            && !self.destination.is_executable(&entry.path);
+            && !self.destination.look(&entry.path).as_ref().is_some_and(is_executable);
         self.destination.holds(entry) && !is_unfinished
     }
 
@@ -127,6 +121,10 @@ impl Directory for Survey<'_> {
         let largest = self.largest.get(&letters(&entry.path));
         largest.is_some_and(|largest| interrupted.has_cut(entry, *largest))
     }
+}
+
+fn is_executable(found: &Stat) -> bool {
+    FileType::from_raw_mode(found.st_mode).is_file() && found.st_mode & 0o100 != 0
 }
 
 /// A linker makes its output executable only after it has written it.

@@ -140,7 +140,8 @@ impl Download {
 
     /// Names the files that a job has deleted, and that its scope has left here.
     fn undeleted(&self, results: &Manifest, origin: &Origin) -> String {
-        if self.scope() == Scope::Named || origin.is_pulled || !origin.deletes {
+        let has_failed = self.scope() == Scope::Named && !origin.has_succeeded;
+        if has_failed || origin.is_pulled || !origin.deletes {
             return String::new();
         }
         let here = results.removed.iter().filter(|path| {

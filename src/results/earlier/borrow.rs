@@ -28,11 +28,11 @@ impl Search<'_> {
         let Resumed { lending, job: IndexedJob { continues, .. } } = resumed;
         let Difference { mut missing, deleted, conflict, unpulled } = lender.difference().await?;
         missing.retain(|entry| self.selection.has(&entry.path));
-        let conflict = conflict.filter(|path| self.selection.has(path));
+        let conflict = conflict.into_iter().chain(unpulled).find(|path| self.selection.has(path));
         if conflict.is_none() {
             continues.insert(lender.job.id.clone());
         }
-        if let Some(path) = conflict.or_else(|| unpulled.filter(|path| self.selection.has(path))) {
+        if let Some(path) = conflict {
             let name = printable_bytes(&path);
             let id = lender.id;
             // The job gets a hidden file only if git does not ignore it.

@@ -15,14 +15,13 @@ use crate::api::disk::DiskKind;
 use crate::api::{JobView, Results};
 use crate::client::project::Tracked;
 use crate::model::order::Order as _;
-use crate::model::results::{NEW_BYTES_MAX, Wanted};
+use crate::model::results::Wanted;
 use crate::model::time::WallTime;
-use crate::results::account::Account;
 use crate::results::arrival::Arrival;
 use crate::results::index::{Common, IndexedJob};
 use crate::results::indexes::index_of;
-use crate::results::limits;
-use crate::results::scope::{Reason, Scope};
+use crate::results::rebuild::account_from_node;
+use crate::results::scope::Scope;
 use crate::results::wanted::{option_values, patterns_of};
 
 /// So many of the user's latest jobs are looked at, whatever their project.
@@ -87,20 +86,22 @@ impl Search<'_> {
         match Arrival::of(job, None) {
             Arrival::Coming | Arrival::Late => return Some(indexed),
             Arrival::Unknown if !job.state.is_ended() => return (!is_plain).then_some(indexed),
-            Arrival::Ended if !is_plain => {
-                Box::pin(self.tell_lacking_without_index(job, &indexed)).await;
+            Arrival::Ended if indexed.scope() == Scope::Named => {
+                Box::pin(self.tell_lacking_without_index(&indexed)).await;
                 return None;
             }
-            _ if job.files_removed.is_some() || job.node.is_none() => return None,
+            _ if job.files_removed.is_some() || job.node.is_none() && job.array.is_none() => {
+                return None;
+            }
             _ => {}
         }
-        let items = self.client.items_of(&job.id, job.node.as_deref()).await;
-        let (_, item) = items.first()?;
-        if is_plain && item.kind == DiskKind::Unnamed && item.bytes > limits::bytes(NEW_BYTES_MAX) {
-            let account = Account::of_all(Reason::TooMuch);
+        if indexed.scope() != Scope::Named
+            && let Some(account) = account_from_node(self.client, job, indexed.scope()).await
+        {
             return Some(IndexedJob { has_arrived: true, account, ..indexed });
         }
-        (item.kind == DiskKind::Undelivered).then_some(indexed)
+        let items = self.client.items_of(&job.id, job.node.as_deref()).await;
+        (items.first()?.1.kind == DiskKind::Undelivered && job.node.is_some()).then_some(indexed)
     }
 
     /// The entry of a job of another directory, if this project was copied from there before the

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use futures::future::join_all;
+
 use super::Search;
 use super::observe::{Lender, out_paths};
-use crate::api::disk::DiskKind;
 use crate::api::{JobView, messages};
 use crate::model::files::{ancestors, is_in_or_at};
 use crate::model::folder::resolve;
@@ -26,21 +27,20 @@ type Paths = BTreeSet<Vec<u8>>;
 impl Search<'_> {
     /// Tells the user what the latest jobs of this project have and the new job lacks.
     pub(super) async fn tell_lacking(&self, lenders: &[Lender]) {
+        let mut jobs = self.index.latest_jobs(JOBS_MAX);
+        jobs.truncate(jobs.iter().position(|job| job.is_fresh).map_or(JOBS_MAX, |at| at + 1));
+        jobs.retain(|job| !self.start.inherits_from_node(&job.id));
+        let lacking = join_all(jobs.iter().map(|job| self.lacking_of(job, &self.index))).await;
+
         let mut told = Paths::new();
-        for job in self.index.latest_jobs(JOBS_MAX) {
-            if !self.start.inherits_from_node(&job.id) {
-                let mut paths = self.lacking_of(&job, &self.index).await;
-                // A job whose results have not arrived has no account yet.
-                for lender in lenders.iter().filter(|lender| lender.indexed.id == job.id) {
-                    let listed = lender.listing.manifest.entries.iter();
-                    paths.extend(listed.filter_map(|entry| self.outside_folder(&entry.path)));
-                }
-                self.tell(&job, &(&paths - &told));
-                told.append(&mut paths);
+        for (job, mut paths) in jobs.iter().zip(lacking) {
+            // A job whose results have not arrived has no account yet.
+            for lender in lenders.iter().filter(|lender| lender.indexed.id == job.id) {
+                let listed = lender.listing.manifest.entries.iter();
+                paths.extend(listed.filter_map(|entry| self.outside_folder(&entry.path)));
             }
-            if job.is_fresh {
-                break;
-            }
+            self.tell(job, &(&paths - &told));
+            told.append(&mut paths);
         }
     }
 
@@ -53,15 +53,9 @@ impl Search<'_> {
         self.tell(job, &paths);
     }
 
-    /// The same for a job whose results have arrived, and whose account was lost with the index.
-    pub(super) async fn tell_lacking_without_index(&self, job: &JobView, indexed: &IndexedJob) {
-        if indexed.scope() == Scope::Named {
-            return self.tell(indexed, &self.lacking_of(indexed, &self.index).await);
-        }
-        let items = self.client.items_of(&job.id, job.node.as_deref()).await;
-        if items.iter().any(|(_, item)| item.kind == DiskKind::Unnamed) {
-            self.tell_left_on_node(&job.id);
-        }
+    /// The same for a job with `--out` whose results have arrived, and that the index lacks.
+    pub(super) async fn tell_lacking_without_index(&self, job: &IndexedJob) {
+        self.tell(job, &self.lacking_of(job, &self.index).await);
     }
 
     pub(super) fn tell_left_on_node(&self, job: &str) {

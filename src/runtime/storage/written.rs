@@ -18,9 +18,6 @@ use crate::model::shell_command::ShellCommand;
 use crate::model::task::TaskId;
 use crate::model::text::{escape_glob, is_printable, printable_bytes};
 
-/// Most paths that are named.
-const NAMED_MAX: usize = 5;
-
 /// Most files and folders that are looked at.
 const SEEN_MAX: usize = 1_000_000;
 
@@ -60,7 +57,7 @@ impl WorkFolder {
             let topmost = self.topmost_named(&visited.path);
             let is_folder = topmost != visited.path || file_type == FileType::Directory;
             named.insert(self.seen_from_start(topmost, if is_folder { "/" } else { "" }));
-            if named.len() > NAMED_MAX + 1 {
+            if named.len() > WrittenFiles::NAMED_MAX + 1 {
                 named.pop_last();
             }
             walk.leave(topmost);
@@ -93,14 +90,18 @@ pub(crate) struct WrittenFiles<'a> {
 }
 
 impl WrittenFiles<'_> {
+    /// Most paths that are named.
+    pub(crate) const NAMED_MAX: usize = 5;
+
     /// Names the paths for the job's user, and says how to get them. `None` if there are none.
     pub(crate) fn message(&self) -> Option<String> {
         let Self { job, paths, is_sample, has_out } = self;
         if paths.is_empty() {
             return None;
         }
-        let names: Vec<_> = paths.iter().take(NAMED_MAX).map(|it| printable_bytes(it)).collect();
-        let more = if paths.len() > NAMED_MAX { " and more" } else { "" };
+        let names: Vec<_> =
+            paths.iter().take(Self::NAMED_MAX).map(|it| printable_bytes(it)).collect();
+        let more = if paths.len() > Self::NAMED_MAX { " and more" } else { "" };
         let each: Option<Vec<String>> = paths.iter().map(|path| out_option(path)).collect();
         let options = match each.filter(|_| more.is_empty() && !is_sample) {
             Some(each) => each.join(" "),

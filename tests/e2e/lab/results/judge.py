@@ -79,7 +79,13 @@ def local_files_stay(history: History, now: Files) -> Faults:
 
     for path, old in history.laptop.items() - now.items():
         new = now.get(path)
-        if old not in may_go and old not in present and not old.endswith(CUT):
+        # A local run would also reuse the name of a file that it has moved, or move its own result.
+        # `nothing_vanishes` looks for the moved file.
+        is_moved = any(
+            old in job.displaced() and job.name in map(author_of, filter(None, (old, new)))
+            for job in history.jobs.values()
+        )
+        if old not in may_go and old not in present and not old.endswith(CUT) and not is_moved:
             yield "a local file vanishes", f"{path} was `{old}`, and is `{new}`"
         elif (
             old not in displaced and not is_stale(history, old) and not gives_way(history, old, new)

@@ -1,0 +1,89 @@
+//! Chooses the deletions of a job to which the rule is applied. A deletion waits while the job may
+//! have moved the file to a place that stays on its node.
+
+use std::collections::BTreeSet;
+
+use super::{Fetched, LISTED_BYTES_MAX, Origin};
+use crate::client::task_files::TaskFiles;
+use crate::content::Destination;
+use crate::model::compat::reasons::Omission;
+use crate::model::results::Wanted;
+use crate::model::text::escape_glob;
+use crate::runtime::WrittenFiles;
+
+type Paths = BTreeSet<Vec<u8>>;
+
+/// The paths to which the rule is applied as deletions, after a transfer.
+pub(super) fn deletions(
+    destination: &Destination,
+    origin: &Origin,
+    (has_some, left_out): &Fetched,
+) -> Paths {
+    // The user must not end up with neither the old checkpoint nor the new one.
+    let has_lost =
+        !origin.is_early && left_out.iter().any(|(_, why)| Omission::parse(why) != Omission::Link);
+    if !has_some || has_lost || origin.is_pulled && !origin.deletes {
+        return Paths::new();
+    }
+
+    let has_succeeded = origin.has_succeeded && !origin.follows_failure;
+    let mut deleted = Paths::new();
+    // Without new results, the node may have lost them, or the job may have failed after it had
+    // cleaned up.
+    if origin.deletes && (has_succeeded || destination.has_got_files()) {
+        deleted = destination.deleted(origin.attempt, has_succeeded, left_out);
+    }
+    if origin.is_early {
+        // Only the end of the job shows where the files that it was given have gone.
+        deleted.retain(|path| destination.given(path).is_empty());
+    } else {
+        deleted.extend(destination.confirmed_deletions(left_out));
+    }
+
+    // The job may have moved a deleted file into a kept one.
+    let (_, left) = destination.latest();
+    if left.values().any(Option::is_some) {
+        let is_rotated = destination.is_rotated();
+        deleted.retain(|path| is_rotated(path));
+        deleted.extend(destination.unfinished_programs());
+    }
+    deleted
+}
+
+/// Those of these paths whose given file an ended job has moved out of the `wanted` results. All of
+/// them if its node does not answer.
+pub(super) async fn moved_out(
+    deleted: &Paths,
+    files: &TaskFiles<'_>,
+    wanted: &Wanted,
+    destination: &Destination,
+) -> Paths {
+    let mut given = deleted.clone();
+    given.retain(|path| !destination.given(path).is_empty());
+    if given.is_empty() {
+        return given;
+    }
+    let paths = files.written().await.unwrap_or_default();
+    if paths.is_empty() {
+        return Paths::new();
+    }
+
+    // The node reads what it lists, so it is asked for the whole project only if that is needed.
+    let name = |path: &[u8]| Some(escape_glob(str::from_utf8(path).ok()?.trim_end_matches('/')));
+    let names = paths.iter().map(|path| name(path).filter(|name| !name.starts_with('.')));
+    let (folder, patterns) = match names.collect::<Option<Vec<_>>>() {
+        Some(names) if names.len() <= WrittenFiles::NAMED_MAX => (Default::default(), names),
+        _ => (wanted.folder.clone(), vec![String::new()]),
+    };
+    let beside = Wanted { folder, patterns, changed: true, bytes_max: LISTED_BYTES_MAX };
+    let Ok(Ok(listing)) = files.listing(&beside).await else { return given };
+
+    let (arrived, _) = destination.latest();
+    let [mut kept, arrived] = [&listing.manifest, &arrived].map(|manifest| {
+        let contents = manifest.entries.iter().filter_map(|entry| entry.kind.content());
+        contents.filter(|(_, size)| *size > 0).map(|(hash, _)| hash).collect::<BTreeSet<_>>()
+    });
+    kept.retain(|hash| !arrived.contains(hash));
+    given.retain(|path| destination.given(path).iter().any(|hash| kept.contains(hash)));
+    given
+}
