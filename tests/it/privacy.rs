@@ -220,7 +220,9 @@ async fn only_the_owners_jobs_can_call_a_forwarded_port() {
     let mut owner = lab.program(&lab.home());
     owner.prefix.pop();
     let mut sshd = owner.command();
-    sshd.args(["sh", "-c", r#"exec python3 -c "$0""#, hides]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    sshd.args(["sh", "-c", r#"exec python3 -c "$0""#, hides])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
     let mut sshd = sshd.kill_on_drop(true).spawn().unwrap();
     sshd.stdout.take().unwrap().read_u8().await.unwrap();
     let hidden_call = format!("python3 -c '{CALLS_WITH_HIDDEN_SOCKET}' {local} || true");

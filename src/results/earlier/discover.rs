@@ -22,10 +22,13 @@ use crate::results::index::{Common, IndexedJob};
 use crate::results::indexes::index_of;
 use crate::results::rebuild::account_from_node;
 use crate::results::scope::Scope;
-use crate::results::wanted::{option_values, patterns_of};
+use crate::results::wanted::{has_results, option_values, patterns_of};
 
 /// So many of the user's latest jobs are looked at, whatever their project.
 const SHOWN_MAX: usize = 32;
+
+/// How long after the end of a job its results are usually here.
+const ARRIVED_WITHIN_MS: u64 = 60_000;
 
 impl Search<'_> {
     /// Adds the user's jobs that may have newer results than this directory.
@@ -108,8 +111,13 @@ impl Search<'_> {
     /// job's results had arrived. The sign is an earlier version of one of those results.
     async fn entry_of_original(&self, job: &JobView, is_latest: bool) -> Option<IndexedJob> {
         let directory = Path::new(job.command_line.as_ref()?.directory.as_ref()?);
-        let (root, indexed) =
-            directory.ancestors().find_map(|root| Some((root, index_of(root).job(&job.id)?)))?;
+        let found = directory.ancestors().find_map(|it| Some((it, index_of(it).job(&job.id)?)));
+        let Some((root, indexed)) = found else {
+            if is_latest && self.may_be_early_copy(job, directory) {
+                self.tell_meant_for(job, directory);
+            }
+            return None;
+        };
         if !self.has_entries_of(root) {
             return None;
         }
@@ -142,15 +150,32 @@ impl Search<'_> {
             && !self.client.is_any_node_away(job).await
             && self.has_version_of(&indexed, job).await == Some(true);
         if !may_continue {
-            self.progress.message(&format!(
-                "the job starts without the results of job {}, which were meant for {}; if this is \
-                 a copy of that directory, first run: gpuvine pull {0} --to .",
-                job.id,
-                directory.display()
-            ));
+            self.tell_meant_for(job, directory);
             return None;
         }
         Some(indexed)
+    }
+
+    /// Whether this project may have been copied from `directory` while the results of a job were
+    /// on their way there. Without the index of that directory, only the times can tell.
+    fn may_be_early_copy(&self, job: &JobView, directory: &Path) -> bool {
+        let time = |text: &Option<String>| text.as_ref()?.parse::<WallTime>().ok();
+        let has_arrived_by = time(&job.ended).map(|ended| WallTime(ended.0 + ARRIVED_WITHIN_MS));
+        let birth = self.time_of_birth();
+        let is_on_way = matches!(Arrival::of(job, None), Arrival::Coming | Arrival::Late);
+        has_results(job)
+            && birth >= time(&job.submitted)
+            && (is_on_way || birth <= has_arrived_by)
+            && self.has_entries_of(directory)
+    }
+
+    fn tell_meant_for(&self, job: &JobView, directory: &Path) {
+        self.progress.message(&format!(
+            "the job starts without the results of job {}, which were meant for {}; if this is a \
+             copy of that directory, first run: gpuvine pull {0} --to .",
+            job.id,
+            directory.display()
+        ));
     }
 
     /// Whether another directory has most of the entries at the top of this project.

@@ -53,7 +53,7 @@ def files_in(top: str) -> Files:
     """Follows no link below `top`. The paths are relative to it."""
     found = {}
     for folder, folders, names in os.walk(top):
-        folders[:] = [name for name in folders if name not in SKIPPED]
+        folders[:] = [it for it in folders if it not in SKIPPED and not it.startswith(".gpuvine-")]
         for path in (f"{folder}/{name}" for name in names if not name.startswith(".gpuvine-")):
             if not os.path.islink(path) and (mark := mark_of(path)):
                 found[path[len(top) + 1 :]] = mark
