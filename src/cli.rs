@@ -11,6 +11,7 @@ mod completions;
 mod connect;
 mod copy;
 mod demo;
+mod detach;
 mod disk;
 mod doctor;
 mod drain;
@@ -128,6 +129,8 @@ enum Command {
     Deliver(run::deliver::Args),
     /// Try gpuvine in a temporary mesh with simulated GPUs
     Demo(demo::Args),
+    /// End the `gpuvine run` of a job, and let the job continue
+    Detach(detach::Args),
     /// Show what uses disk space on the nodes, including undownloaded results
     Disk(disk::Args),
     /// Check this machine, and print the command that fixes each problem
@@ -367,6 +370,7 @@ fn dispatch(
             }
         }
         Command::Demo(args) => wait(demo::run(args, printer)),
+        Command::Detach(args) => wait(detach::run(args, &globals.client()?, printer)),
         Command::Doctor(args) => wait(doctor::run(args, globals, printer)),
         Command::Drain(args) => wait(drain::run(args, &globals.client()?, printer)),
         Command::Events(args) => wait(events::run(args, &globals.client()?, printer)),

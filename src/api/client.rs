@@ -9,6 +9,7 @@ mod explain;
 mod files;
 mod homes;
 pub(crate) mod in_place;
+mod lasting;
 mod maintenance;
 mod mesh;
 mod output;
@@ -29,6 +30,7 @@ pub(crate) use self::disk::{FOUND_WITHIN, Presence};
 pub use self::explain::{Explained, ExplainedNode};
 pub(crate) use self::files::Delivery;
 pub(crate) use self::homes::keep_one_of_each;
+pub(crate) use self::lasting::HandOver;
 pub use self::output::{OutputReader, Wanted};
 pub(crate) use self::revision::Edited;
 pub use self::revision::Revision;
@@ -374,13 +376,7 @@ impl Client {
         tail: Option<u64>,
         input: Option<u64>,
     ) -> Result<Attached, ClientError> {
-        let mut path = self.jobs_path(&format!("/{}/attach?{}", escape(job), query(next)));
-        if let Some(lines) = tail {
-            path.push_str(&self.tail_query(lines));
-        }
-        if self.all_attempts {
-            path.push_str("&all_attempts=true");
-        }
+        let mut path = self.attach_path(job, next, tail);
         if let Some(from) = input {
             path.push_str(&format!("&stdin={from}"));
         }

@@ -66,7 +66,7 @@ pub(crate) async fn run(
         client.set_follower(&job.id, None).await;
         return Ok(Exit::Failed);
     }
-    if !job.detached {
+    if !job.detached && !job.details.lasts {
         let told = format!("job {} belongs to a running `gpuvine run`", job.id);
         let told = Failure::usage(told);
         return Err(told.hint(format!("to see its output: gpuvine logs -f {}", job.id)));

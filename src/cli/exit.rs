@@ -16,6 +16,8 @@ pub(crate) enum Exit {
     Interrupted,
     /// The exit code of the task.
     Task(u8),
+    /// The job continues without this program.
+    Continues,
     /// Wrong usage or configuration.
     Usage,
     /// Cannot connect to the daemon.
@@ -49,6 +51,8 @@ impl Exit {
             Self::Failed => 1,
             Self::Interrupted => 130,
             Self::Task(code) => code,
+            // `EX_TEMPFAIL`. 124 means that a job has reached its own limit.
+            Self::Continues => 75,
             Self::Usage => 2,
             Self::Unreachable => 3,
         })

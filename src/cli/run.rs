@@ -6,6 +6,7 @@ pub(super) mod detached;
 pub(super) mod explain;
 pub(super) mod input;
 mod interrupts;
+mod lasting;
 pub(super) mod output_files;
 mod printing;
 pub(super) mod session;
@@ -43,6 +44,7 @@ Examples:
 The exit code is that of the command (128 + signal if it was killed), 124 if it reached its time \
 limit, or 1 if it did not run.
 Press Ctrl-C to cancel, and again to kill the command immediately.
+Press Ctrl-] to detach: the job continues, and the exit code is 75.
 With --json, the command's output goes to standard error and the job is printed as JSON.";
 
 #[derive(Debug, clap::Args)]
@@ -162,7 +164,7 @@ pub(super) async fn run(
     resolve(&mut job, &mut view, client, printer).await?;
     let mut followers = Followers::of(&job.options, &mut view)?;
     let quiet = view.quiet;
-    // Only a detached job can start again, so `run` submits it and then attaches to it.
+    // Only a detached job can give way, so `run` submits it and then attaches to it.
     let attaches = job.options.preemptible && !job.options.detach && job.options.array.is_none();
     job.options.detach |= attaches;
     let hint = job.is_for_slurm.then(|| rejection_hint(&job.options));

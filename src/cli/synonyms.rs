@@ -170,7 +170,7 @@ const OPTIONS: &[(&str, &str, &str)] = &[
     (
         SUBMITTING,
         "--retry --max-retries --restart --requeue",
-        "to restart a failed job, use --retries N with --detach",
+        "to restart a failed job, use --retries N",
     ),
     (SUBMITTING, "--dependency --depends-on", "to wait for another job, use --after JOB"),
     (SUBMITTING, "--spot --use-spot", "for a job that may be interrupted, use --preemptible"),

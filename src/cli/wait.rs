@@ -15,10 +15,8 @@ use crate::client::progress::Notice;
 use crate::clock;
 use crate::model::text::printable;
 use crate::model::time::{Duration, Instant, parse_duration};
+use crate::results::arrival::is_abandoned;
 use crate::results::unnamed::tell_missing_files;
-
-/// The exit code after `--timeout`: `EX_TEMPFAIL`. 124 means that a job has reached its own limit.
-const TIMED_OUT: u8 = 75;
 
 /// How long `wait` may still take after `--timeout`, to ask for the states and print them.
 const TOLD_WITHIN: Duration = Duration::from_secs(5);
@@ -64,7 +62,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
 
 fn timed_out(printer: &Printer) -> Exit {
     printer.message("--timeout has passed; the jobs continue, so you can wait again");
-    Exit::Task(TIMED_OUT)
+    Exit::Continues
 }
 
 async fn wait_and_tell(
@@ -177,7 +175,7 @@ fn lines(jobs: &[JobView]) -> String {
 /// Whether results of a job were to come here, and not all have.
 pub(super) fn lacks_results(job: &JobView) -> bool {
     use DeliveryState::{Failed, Late, Partial};
-    matches!(job.results, Some(Late(_) | Partial(_) | Failed(_)))
+    matches!(job.results, Some(Late(_) | Partial(_) | Failed(_))) || is_abandoned(job)
 }
 
 /// Waits for the end of a job, and for its results if they are on their way. Also across restarts

@@ -149,7 +149,7 @@ pub(crate) struct JobOptions {
     /// most 10 at the same time. Implies -d
     #[arg(long, value_name = "INDEXES")]
     pub(crate) array: Option<Array>,
-    /// Restart the job up to N times if it fails, unless it has reached its time limit; needs -d
+    /// Restart the job up to N times if it fails, unless it has reached its time limit
     #[arg(long, value_name = "N")]
     pub(crate) retries: Option<u32>,
     /// With --retries, do not restart the job if it exits with this code
@@ -158,8 +158,8 @@ pub(crate) struct JobOptions {
     /// Do not run the job on a temporary node, such as a rented container
     #[arg(long)]
     pub(crate) no_temporary: bool,
-    /// Restart the job if its node is lost; needs -d. A node that has had no contact for TIME stops
-    /// the command [default: 5m]
+    /// Restart the job if its node is lost. A node that has had no contact for TIME stops the
+    /// command [default: 5m]
     #[arg(long, value_parser = restart_on, value_name = "node-loss[:TIME]")]
     pub(crate) restart_on: Option<ContactLimit>,
     /// Let other jobs preempt this job: it gets SIGTERM, and restarts later with the files that it

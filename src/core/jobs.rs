@@ -87,7 +87,7 @@ pub struct JobSpec {
     /// Jobs with a higher priority come first.
     #[serde(default, skip_serializing_if = "is_default")]
     pub priority: i8,
-    /// The node that submitted it, if other nodes store its record too.
+    /// The node that submitted it, if it has holders: it is detached, or has lasted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<NodeId>,
     /// See [`Replica::secret`](crate::model::replica::Replica::secret).

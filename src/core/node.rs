@@ -10,6 +10,7 @@ mod giving_way;
 mod holders;
 mod home;
 mod job_terms;
+mod lasting;
 mod leading;
 mod mesh_snapshot;
 mod notifying;

@@ -6,6 +6,7 @@
 mod adoption;
 mod files;
 mod jobs;
+mod lasting;
 mod network;
 mod preflight;
 mod servers;
@@ -405,6 +406,7 @@ impl EventLoop {
             }
             Request::Preflight(answer) => self.on_preflight(*answer),
             Request::Unfit(found) => self.on_unfit(*found),
+            Request::Lasting(request) => self.on_lasting(request),
             Request::Lent => self.send_loan(),
             Request::Decided => self.on_decided(),
             Request::Drain(why) => self.on_drain(why),

@@ -64,6 +64,10 @@ pub(crate) enum Order {
     /// This node still was the home after this time of the executor's clock. With the port for all
     /// tasks, if the job runs on several nodes.
     Confirm(TaskId, Instant, Rendezvous),
+    /// The window of a lasting job sends its input from this offset on.
+    Input(u64, UserInput),
+    /// The job was detached, so it gets no more input.
+    InputEnd,
     /// The user reconnected after a restart of this daemon; the input continues at this offset.
     Resume(u64, UserInput),
     /// End the task.
@@ -228,6 +232,11 @@ impl Job {
                 }
             }
             Order::Confirm(task, at, rendezvous) => self.home.confirm(task, at, rendezvous),
+            Order::Input(from, user) => {
+                self.home.input.restart(from);
+                (self.user, self.taken) = (user, from);
+            }
+            Order::InputEnd => self.user = Attachment::detached().input,
             Order::Resume(from, user) if self.home.input.resume(from) => {
                 (self.user, self.taken) = (user, from);
             }

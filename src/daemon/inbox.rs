@@ -42,6 +42,7 @@ pub(crate) const INBOX_MAX: usize = 1024;
 /// A request to the event loop.
 #[derive(Debug)]
 pub(crate) enum Request {
+    Lasting(Lasting),
     Servers(AboutServers),
     Service(service::Input),
     /// The newest major version of CUDA that tasks can use.
@@ -203,6 +204,30 @@ pub(crate) enum Request {
     Users(oneshot::Sender<BTreeMap<NodeId, String>>),
 }
 
+/// A request about an attached job that lasts, or is about to.
+#[derive(Debug)]
+pub(crate) enum Lasting {
+    /// What the job runs, unless it has ended.
+    Command(JobId, oneshot::Sender<Option<SharedSpec>>),
+    /// Gives the job holders, unless it has some.
+    Begin { job: JobId, lends_files: bool, reply: oneshot::Sender<Safety> },
+    /// A record of the job that names its holders is on disk.
+    Stored(JobId),
+    /// Its window sends input from this offset on. Dropped unless this node is the job's home.
+    Input { job: JobId, from: u64, input: UserInput },
+}
+
+/// What decides whether a new job still needs this machine.
+#[derive(Debug, Default)]
+pub(crate) struct Safety {
+    /// Follows who gets its files, if other nodes store them with its record.
+    pub(crate) sharing: Option<Sharing>,
+    /// Whether no other node stores the record of a detached job, although there are others.
+    pub(crate) stored_alone: bool,
+    /// Why the job needs a machine that is not always on, for the user.
+    pub(crate) warnings: Vec<String>,
+}
+
 /// The answer to [`Request::Job`] and [`Request::Element`].
 #[derive(Debug)]
 pub(crate) struct Found {
@@ -331,12 +356,7 @@ pub(crate) struct Submitted {
     pub(crate) changes: watch::Receiver<JobSnapshot>,
     /// Cancels the job if its user disconnects.
     pub(crate) user: CancelOnDrop,
-    /// Follows who gets its files, if other nodes store them with its record.
-    pub(crate) sharing: Option<Sharing>,
-    /// Whether no other node stores the record of a detached job, although there are others.
-    pub(crate) stored_alone: bool,
-    /// Why the job needs a machine that is not always on, for the user.
-    pub(crate) warnings: Vec<String>,
+    pub(crate) safety: Safety,
 }
 
 /// The sending end of the queue.

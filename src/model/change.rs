@@ -44,6 +44,17 @@ pub struct JobChange {
     /// Only the home of a service sets this.
     #[serde(skip)]
     pub(crate) steering: Option<Box<Steering>>,
+    /// Whether the job becomes a detached one. Without holders, its `gpuvine run` is only told.
+    #[serde(skip)]
+    pub(crate) detaches: bool,
+}
+
+impl JobChange {
+    /// The change of `gpuvine detach`.
+    #[doc(hidden)]
+    pub fn detach() -> Self {
+        Self { detaches: true, ..Self::default() }
+    }
 }
 
 /// What a home tells the node of a running task.

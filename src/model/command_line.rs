@@ -147,10 +147,19 @@ pub struct Details {
     /// of them, and have what gpuvine has inferred. `None` if they are not known.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) file_options: Option<Vec<String>>,
+    /// Whether only its `gpuvine run` had some of its files when it got holders.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) lends_files: bool,
     /// Set if it is preemptible: the seconds that it has to save its work. All users see this field
     /// and the following ones.
     #[serde(skip_serializing_if = "is_default")]
     pub grace_secs: Option<u32>,
+    /// Whether it belongs to a `gpuvine run`, and has holders like a detached job.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) lasts: bool,
+    /// Whether its user has asked to detach it before it had holders.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) is_to_detach: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) interruptions: Option<Interruptions>,
     #[serde(skip_serializing_if = "is_default")]
@@ -253,6 +262,8 @@ impl Details {
             partition,
             account,
             grace_secs,
+            lasts: self.lasts,
+            is_to_detach: self.is_to_detach,
             interruptions,
             standing,
             running: self.running.clone(),
@@ -290,6 +301,7 @@ impl Details {
         self.unfit = None;
         self.running = None;
         self.shares_task = false;
+        (self.lends_files, self.lasts, self.is_to_detach) = (false, false, false);
         let is_too_long = |options: &mut Vec<String>| {
             options.iter().map(|option| option.len() + 1).sum::<usize>() > BYTES_MAX
         };

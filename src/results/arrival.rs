@@ -2,7 +2,7 @@
 
 use super::account::Account;
 use super::index::IndexedJob;
-use super::indexes::account_of;
+use super::indexes::{account_of, index_with};
 use crate::api::{DeliveryState, JobView};
 use crate::clock;
 use crate::runtime::is_running;
@@ -45,9 +45,19 @@ pub(super) fn has_rebooted(indexed: &IndexedJob) -> bool {
     indexed.downloader.as_ref().is_some_and(|(boot, _)| *boot != clock::boot())
 }
 
-fn has_downloader(indexed: &IndexedJob) -> bool {
+/// Whether the `gpuvine run` of an attached job is still there.
+pub(crate) fn has_downloader(indexed: &IndexedJob) -> bool {
     !has_rebooted(indexed)
         && indexed.downloader.as_ref().is_some_and(|downloader| is_running(downloader.1))
+}
+
+/// Whether the `gpuvine run` of a job with results has ended without them, and nothing else will
+/// download them. Blocks.
+pub(crate) fn is_abandoned(job: &JobView) -> bool {
+    let indexed = || index_with(job).map(|(_, indexed)| indexed).filter(|it| !it.is_given_up);
+    job.details.brings_results
+        && job.results.is_none()
+        && indexed().is_some_and(|it| Arrival::of(job, Some(&it)) == Arrival::Abandoned)
 }
 
 /// What a view says about the results of a job. Blocks.

@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 use serde_bytes::Bytes;
 
 use super::account::Account;
-use super::index::{ResultIndex, link_name};
+use super::index::{IndexedJob, ResultIndex, link_name};
+use crate::api::JobView;
 use crate::best_effort;
 use crate::client::state_home;
 use crate::content::hash;
@@ -34,6 +35,13 @@ fn open(path: PathBuf) -> ResultIndex {
 pub(crate) fn account_of(job: &str) -> Option<Account> {
     let index = fs::read_link(folder().join(link_name(job)?)).ok()?;
     Some(open(folder().join(index)).job(job)?.account)
+}
+
+/// The project on this machine in which a job was submitted, and the job's entry in its index.
+/// Blocks.
+pub(super) fn index_with(job: &JobView) -> Option<(&Path, IndexedJob)> {
+    let directory = Path::new(job.command_line.as_ref()?.directory.as_ref()?);
+    directory.ancestors().find_map(|root| Some((root, index_of(root).job(&job.id)?)))
 }
 
 /// Whether the download of a job without `--out` has created a folder and all its files. Blocks.

@@ -90,6 +90,18 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_few_seeds_with_lasting_jobs_break_no_rule() {
+        for number in effort(6..8, 0..20) {
+            let wishes = Wishes { hand_over: true, ..Wishes::default() };
+            assert_eq!(
+                run(Options::draw(number, &wishes), false, None).violation(),
+                None,
+                "{number}"
+            );
+        }
+    }
+
     /// Seeds that broke a rule: number of jobs, faults, and what went wrong.
     const FOUND: [(u64, Option<usize>, &str, &str); 15] = [
         (

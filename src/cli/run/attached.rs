@@ -2,10 +2,12 @@
 
 use tokio::time::timeout;
 
+use super::detached::Followers;
+use super::lasting::Lasting;
 use super::output_files::OutputFiles;
 use super::session::Session;
-use crate::api::Code;
-use crate::api::client::Client;
+use crate::api::client::{Client, HandOver};
+use crate::api::{Code, Results, Submit};
 use crate::cli::args::Globals;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::forward::Ports;
@@ -16,12 +18,15 @@ use crate::client::job::output::OutputOptions;
 use crate::client::pipeline::arrival::Returning;
 use crate::client::project::revision;
 use crate::client::submit::{Ready, Sender};
+use crate::model::command_line::Details;
 use crate::model::compat::task::TaskOptions;
 use crate::model::text::printable_bytes;
 use crate::results::download::Download;
+use crate::results::earlier::Expected;
 use crate::results::scope::Scope;
 use crate::results::unnamed::tell_left_files;
 use crate::signals::Signals;
+use crate::slurm::limits::own_umask;
 
 /// What a user wants who watches a job.
 #[derive(Clone)]
@@ -95,6 +100,8 @@ impl Attached {
         };
         let tells_written = !quiet && !asks_node && scope.is_none();
         submit.add_options(&TaskOptions { tells_written, ..TaskOptions::default() });
+        let followers =
+            Followers { files: files.clone(), ports: ports.clone(), edits: edits.clone() };
         let files = OutputFiles::new(files, false);
         let (folder, signals) = (globals.own_folder(client)?, Signals::new()?);
         let mut session = Session::new(client, folder, printer, quiet, files, signals);
@@ -107,6 +114,7 @@ impl Attached {
             // Such a job waits for no other download.
             pipeline = Default::default();
         }
+        let order = hand_over_of(&submit, results.as_ref().zip(expected.as_ref()));
         let download = results.zip(expected.as_ref()).map(|(results, expected)| {
             Download::new(results, *expected.job.clone(), Some(expected.index.clone()))
         });
@@ -121,10 +129,19 @@ impl Attached {
             let job = running.wait_for(Option::is_some).await.ok()?.as_ref()?.id.clone();
             Some(Box::pin(edits.run(&job, client, printer)).await)
         };
+        let (job, key) = (session.seen(), session.key.subscribe());
+        let download = results.as_ref().map(|results| &results.own);
+        let lasting = Lasting { client, printer, quiet, order, download, job, key };
         let exit = tokio::select! {
-            exit = session.run(&submit, ports, results.as_ref()) => exit,
+            exit = Box::pin(session.run(&submit, ports, results.as_ref())) => exit,
             Some(never) = send_edits => match never {},
+            never = Box::pin(lasting.run(&submit)) => match never {},
         };
+        lasting.finish().await;
+        let job = lasting.job.borrow().as_ref().map(|job| job.id.clone());
+        if let Some(job) = job.filter(|_| matches!(exit, Ok(Exit::Continues))) {
+            followers.start(&job, globals, client, printer).await?;
+        }
         let job = running.borrow().as_ref().map(|job| job.id.clone());
         if let Some(job) = job.filter(|_| asks_node && exit.is_ok()) {
             tell_left_files(client, &job, printer).await;
@@ -134,6 +151,21 @@ impl Attached {
         }
         exit
     }
+}
+
+/// What the daemon needs to download the results of a job in the place of this process.
+fn hand_over_of(submit: &Submit, results: Option<(&Results, &Expected)>) -> HandOver {
+    let results = results.filter(|(results, _)| results.root.to_str().is_some());
+    let Some((results, expected)) = results else { return HandOver::default() };
+    let details = Details {
+        umask: Some(own_umask()),
+        pipeline: submit.details.pipeline.clone(),
+        result_index: expected.index.path().to_str().map(Box::from),
+        infers_results: submit.details.infers_results,
+        ..Details::default()
+    };
+    let results = Results { has_project: submit.files.is_some(), ..results.clone() };
+    HandOver { results: Some(results), details }
 }
 
 fn not_repeated(why: &str) -> Failure {

@@ -22,6 +22,7 @@ use crate::client::pipeline::arrival::shared_paths;
 use crate::client::progress::Notice;
 use crate::model::pipeline::Pipeline;
 use crate::model::results::Delivery;
+use crate::results::arrival::has_downloader;
 use crate::results::download::{Download, Received};
 use crate::results::index::{IndexedJob, ResultIndex};
 
@@ -167,6 +168,14 @@ async fn deliver(
     }
     let index = args.index.clone().map(ResultIndex::at);
     let indexed = index.as_ref().and_then(|index| index.job(&job.id)).unwrap_or_default();
+    if indexed.downloader.is_some() && indexed.has_arrived {
+        let told = if results.are_new_files() { "" } else { "`gpuvine run` has got the results" };
+        let told = Some(told).filter(|_| !args.early);
+        return Ok(told.map_or(End::NotYet, |told| End::Arrived(told.into(), true)));
+    }
+    if has_downloader(&indexed) {
+        return Ok(End::NotYet);
+    }
     let indexed = IndexedJob { id: job.id.clone(), is_inferred: args.inferred, ..indexed };
     let download = || Download::new(results.clone(), indexed.clone(), index.clone());
     let mut notice = Notice::new(printer, true);

@@ -39,6 +39,11 @@ impl Input {
         Self { window, source }
     }
 
+    /// Whether the task misses nothing if its input ends here. Nobody has typed what comes next.
+    pub(super) fn is_whole(&self) -> bool {
+        self.window.is_over() || io::stdin().is_terminal()
+    }
+
     /// Reads more. Waits forever while the window is full or after the end. Cancel safe.
     pub(super) async fn more(&mut self) {
         let Some(source) = self.source.as_mut().filter(|_| self.window.wants_more()) else {

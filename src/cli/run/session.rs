@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use self::ranks::next_frame;
 use super::input::{Input, send};
 use super::interrupts::{Interrupts, Request};
+use super::lasting::{Seen, feed, until};
 use super::output_files::OutputFiles;
 use super::printing::{Printing, Target};
 use crate::api::attach::{self, Frame, Position};
@@ -67,6 +68,14 @@ pub(in crate::cli) struct Session<'a> {
     /// How many bytes of input the task has read.
     taken: watch::Sender<u64>,
     job: Option<JobView>,
+    /// The same for those who work beside this session.
+    seen: watch::Sender<Option<JobView>>,
+    /// Changes when the user presses the key for detaching.
+    pub(super) key: watch::Sender<()>,
+    /// Whether the job was submitted by another command, so that it does not end with this one.
+    is_viewer: bool,
+    /// Whether the job reads the input of this process.
+    has_input: bool,
     /// The job, once it runs.
     running: watch::Sender<Option<JobView>>,
     /// Where the output continues.
@@ -108,6 +117,7 @@ pub(in crate::cli) struct Session<'a> {
 /// Why the stream ended.
 enum End {
     Done(Exit),
+    Detached(Box<JobView>),
     Lost,
 }
 
@@ -130,6 +140,10 @@ impl<'a> Session<'a> {
             files,
             taken: watch::Sender::new(0),
             job: None,
+            seen: watch::Sender::default(),
+            key: watch::Sender::default(),
+            is_viewer: false,
+            has_input: false,
             running: watch::Sender::default(),
             next: Position::default(),
             tail: None,
@@ -160,6 +174,10 @@ impl<'a> Session<'a> {
         self.running.subscribe()
     }
 
+    pub(super) fn seen(&self) -> Seen {
+        self.seen.subscribe()
+    }
+
     /// Submits a job and follows it to its end, while these ports are forwarded. Then gets its
     /// results, if any are wanted.
     pub(super) async fn run(
@@ -179,8 +197,9 @@ impl<'a> Session<'a> {
         };
         let input = match submit.terminal {
             true => Some(UserInput::new(true)?.framed()),
-            false => submit.stdin.then(|| self.stdin()),
+            false => self.stdin(submit.stdin),
         };
+        self.has_input = submit.stdin;
         let input = Input::new(INPUT, input);
         let Some(results) = results else { return self.follow(stream, input).await };
 
@@ -191,6 +210,9 @@ impl<'a> Session<'a> {
             exit = self.follow(stream, input) => exit?,
             () = meanwhile, if results.own.scope() != Scope::Plain => return Ok(Exit::Failed),
         };
+        if exit == Exit::Continues {
+            return Ok(exit);
+        }
         self.receive(results, exit, is_interactive).await
     }
 
@@ -203,6 +225,7 @@ impl<'a> Session<'a> {
     ) -> Result<(Exit, bool), Failure> {
         self.job = Some(job);
         self.tail = tail;
+        self.is_viewer = true;
         let followed = match self.reconnect(None).await {
             Ok(stream) => self.follow(stream, Input::new(INPUT, None)).await,
             Err(failure) => Err(failure),
@@ -216,6 +239,16 @@ impl<'a> Session<'a> {
     async fn follow(&mut self, mut stream: Attached, mut input: Input) -> Result<Exit, Failure> {
         loop {
             match self.watch(stream, &mut input).await? {
+                End::Detached(job) => {
+                    if !input.is_whole() {
+                        self.message("the job gets no more of its standard input");
+                    }
+                    self.tell_continues(&job.id);
+                    if self.printer.json {
+                        self.printer.value(&job, |_| String::new())?;
+                    }
+                    return Ok(Exit::Continues);
+                }
                 End::Done(exit) => {
                     if let Some(job) = self.job.as_ref().filter(|_| self.printer.json) {
                         self.printer.value(job, |_| String::new())?;
@@ -248,12 +281,21 @@ impl<'a> Session<'a> {
         let mut frames = attach::frames(reader);
         // One future for all writes: a write must not be cancelled in the middle of a frame, and
         // unread input must not block the output.
-        let taken = self.taken.subscribe();
+        let (taken, seen, client) = (self.taken.clone(), self.seen(), self.client.clone());
+        let has_input = self.has_input;
         let write = async move {
-            let mut writer = writer;
-            // If the stream is broken, reading fails too.
-            let _ = send(input, taken, &mut writer).await;
             // Do not drop the writer: that would close the stream.
+            let mut writer = writer;
+            let lasts = || until(seen.clone(), |job| job.details.lasts);
+            tokio::select! {
+                biased;
+                _ = lasts() => {}
+                // If the stream is broken, reading fails too.
+                _ = send(input, taken.subscribe(), &mut writer) => drop(lasts().await),
+            }
+            if has_input {
+                feed(input, &taken, &client, seen).await;
+            }
             std::future::pending::<()>().await;
         };
         tokio::pin!(write);
@@ -283,7 +325,7 @@ impl<'a> Session<'a> {
                     if ended.is_none() && !self.printing.is_full() => frame,
                 () = &mut write => continue,
                 signal = self.signals.next() => {
-                    let exit = match self.job.as_ref().filter(|job| job.detached) {
+                    let exit = match self.job.as_ref().filter(|_| self.is_viewer) {
                         Some(job) => self.detach(job.id.clone(), signal).await?,
                         None => self.on_signal(signal),
                     };
@@ -312,6 +354,13 @@ impl<'a> Session<'a> {
                 return Ok(End::Lost);
             }
             ended = self.on_frame(frame);
+            if let Some(job) = self.job.as_ref().filter(|job| job.detached && !self.is_viewer)
+                && ended.is_none()
+            {
+                let job = Box::new(job.clone());
+                while !self.printing.next().await? {}
+                return Ok(End::Detached(job));
+            }
         }
     }
 
@@ -337,9 +386,12 @@ impl<'a> Session<'a> {
                 return Ok(Some(self.on_ended(&now)));
             }
         }
-        let told = format!("job {job} continues; to follow it again: gpuvine attach {job}");
-        self.message(&told);
+        self.tell_continues(&job);
         Ok(Some(Exit::after_signal(signal)))
+    }
+
+    fn tell_continues(&self, job: &str) {
+        self.message(&format!("job {job} continues; to follow it again: gpuvine attach {job}"));
     }
 
     /// Handles a signal. Returns an exit code if the program should end now.
@@ -369,6 +421,7 @@ impl<'a> Session<'a> {
             self.tail = None;
         }
         if let Frame::Job(job) | Frame::Ended(job) = &frame {
+            self.seen.send_replace(Some(JobView::clone(job)));
             if let Some(submission) = self.submission.take() {
                 submission.save(job, self.printer);
             }
@@ -389,7 +442,7 @@ impl<'a> Session<'a> {
             }
             Frame::Job(job) => self.on_job(*job),
             Frame::Ended(job) => return Some(job),
-            Frame::StdinTaken(Some(upto)) => drop(self.taken.send_replace(upto)),
+            Frame::StdinTaken(Some(upto)) => self.taken.send_modify(|it| *it = upto.max(*it)),
             Frame::StdinTaken(None) => {
                 self.incomplete = true;
                 self.message("standard input was cut off: the task did not get all of it");

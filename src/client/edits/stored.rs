@@ -50,8 +50,8 @@ impl Syncer {
         tasks: &[TaskFiles<'_>],
         synced: &mut Synced,
     ) -> Result<(), Error> {
-        // An attached job does not start again.
-        let may_start = job.detached || tasks.is_empty();
+        // Only a job with holders starts again.
+        let may_start = job.detached || job.details.lasts || tasks.is_empty();
         if !may_start || !self.stored.seen.lacks(project) || !self.ask_home(home, job).await? {
             return Ok(());
         }

@@ -75,7 +75,8 @@ impl Job {
             typed: if is_replaced { typed } else { Vec::new() },
             env,
             chdir: directory.map(|directory| encode(directory.as_os_str().as_bytes())),
-            stdin: !args.detach,
+            // A second attempt could not read the input again.
+            stdin: !args.detach && args.retries.unwrap_or(0) == 0 && args.restart_on.is_none(),
             terminal: args.tty,
             detached: args.detach,
             key: args.detach.then(rand::random),

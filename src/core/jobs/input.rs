@@ -43,6 +43,13 @@ impl InputWindow {
         is_awaited
     }
 
+    /// The user has connected anew, and sends input from this offset on. The task may have more.
+    #[doc(hidden)]
+    pub fn restart(&mut self, from: u64) {
+        self.pending.clear();
+        (self.taken, self.ended) = (from, false);
+    }
+
     /// How much was read.
     fn read(&self) -> u64 {
         self.taken + self.pending.len() as u64

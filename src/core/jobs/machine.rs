@@ -11,6 +11,7 @@ mod end;
 mod event;
 mod follow;
 mod gang;
+mod lasting;
 mod notified;
 #[cfg(feature = "daemon")]
 mod preflight;

@@ -77,7 +77,9 @@ impl Node {
         let known = self.directory.iter().map(|(_, entry)| entry.report());
         let known = known.chain(self.remembered.all());
         if !known.filter(|report| is_on(report)).any(&can_hold) {
-            return self.fill(what, kept, |_| true);
+            // A job that its user watches must not come to depend on other laptops.
+            let is_attached = what.spec.is_some_and(|spec| !spec.detached);
+            return if is_attached { vec![self.me] } else { self.fill(what, kept, |_| true) };
         }
         kept.retain(|node| report(node).is_some_and(|it| is_on(it) && can_hold(it)));
         if kept.is_empty() {
@@ -157,6 +159,7 @@ impl Node {
                 let avoids_temporary = spec.details().requirements.avoids_temporary;
                 (report.supports(Feature::Preemption) || !spec.is_preemptible())
                     && (report.supports(Feature::Platforms) || !avoids_temporary)
+                    && (report.supports(Feature::LastingJobs) || spec.detached)
             };
             report.supports(Feature::Holding)
                 // An earlier version would forget a part of the record.

@@ -19,7 +19,7 @@ use crate::core::service;
 use crate::daemon::home::attachment::Attachment;
 use crate::daemon::home::moving::OnTemporary;
 use crate::daemon::home::{self, ORDERS_MAX, Order};
-use crate::daemon::inbox::{Changes, Found, Named};
+use crate::daemon::inbox::{Changes, Found, Lasting, Named, Request};
 use crate::daemon::views;
 use crate::model::compat::features::{Feature, Features};
 use crate::model::compat::sentences::Sentence;
@@ -91,7 +91,11 @@ impl EventLoop {
                 let (job, inbox) = (record.spec.id, self.inbox.clone());
                 let ended = record.state.is_ended();
                 let stored = Input::Job(jobs::Input::Stored { job, ended });
-                let done = move || inbox.input_blocking(stored);
+                let lasting = record.awaits_holders().then_some(Lasting::Stored(job));
+                let done = move || {
+                    inbox.input_blocking(stored);
+                    lasting.into_iter().for_each(|it| inbox.tell_blocking(Request::Lasting(it)));
+                };
                 self.store.write(StoreWrite::Job(record), Some(done));
             }
         }
@@ -243,6 +247,7 @@ impl EventLoop {
         self.announce_data(job);
         self.announce_packages(job);
         self.follow_preflights(job);
+        self.end_input_if_detached(job);
         self.notifier.on_changed(job, &self.node);
         let record = self.node.jobs().find(job);
         if record.is_none_or(|record| record.spec.details().pipeline.is_some()) {
@@ -346,9 +351,10 @@ impl EventLoop {
                 let record = self.node.jobs().find(job);
                 // Only the first of several tasks gets the input.
                 let is_alone = |record: &JobRecord| record.spec.detached || record.spec.is_part();
-                let attachment = match record.is_some_and(is_alone) {
-                    true => Attachment::detached(),
-                    false => Attachment::awaited(),
+                let attachment = match record {
+                    Some(record) if is_alone(record) => Attachment::detached(),
+                    Some(record) if record.is_lasting() => Attachment::lasting(),
+                    _ => Attachment::awaited(),
                 };
                 self.start_home(job, attachment)
             }

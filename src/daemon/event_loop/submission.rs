@@ -14,8 +14,7 @@ use crate::core::jobs::replicas::HOLDERS;
 use crate::core::jobs::{self, JobSpec, replicas};
 use crate::core::node::Input;
 use crate::core::node::snapshot::JobSnapshot;
-use crate::daemon::home::sharing::Sharing;
-use crate::daemon::inbox::{CancelOnDrop, Draft, Submitted};
+use crate::daemon::inbox::{CancelOnDrop, Draft, Safety, Submitted};
 use crate::model::filter::{Comparison, Filter, FilterError, Text};
 use crate::model::id::{JobId, NodeId};
 use crate::model::report::{NodeState, Report};
@@ -30,14 +29,6 @@ const SETTLES_WITHIN: Duration = Duration::from_secs(10);
 /// What the secrets of a node's jobs are derived from.
 pub(in crate::daemon) fn job_secrets(seed: &[u8; 32]) -> [u8; 32] {
     Sha256::new().chain_update("gpuvine job secrets").chain_update(seed).finalize().into()
-}
-
-/// What decides whether a new job still needs this machine. See [`Submitted`].
-#[derive(Default)]
-struct Safety {
-    sharing: Option<Sharing>,
-    stored_alone: bool,
-    warnings: Vec<String>,
 }
 
 impl EventLoop {
@@ -83,7 +74,7 @@ impl EventLoop {
             submitted: clock::wall(),
             detached: is_detached,
             origin: is_detached.then(|| self.node.id()),
-            secret: if is_detached { secret } else { 0 },
+            secret,
             start: draft.start,
             priority: draft.priority,
             array: draft.array,
@@ -106,15 +97,15 @@ impl EventLoop {
         &self,
         job: JobId,
         changes: watch::Receiver<JobSnapshot>,
-        Safety { sharing, stored_alone, warnings }: Safety,
+        safety: Safety,
     ) -> Submitted {
         let user = CancelOnDrop::new(job, self.inbox.clone());
-        Submitted { changes, user, sharing, stored_alone, warnings }
+        Submitted { changes, user, safety }
     }
 
-    /// Begins to follow a detached job and its files on their way to these holders.
-    fn safety(&self, spec: &JobSpec, holders: &[NodeId]) -> Safety {
-        let Some(task) = spec.task.as_ref().filter(|_| spec.detached) else {
+    /// Begins to follow a job and its files on their way to these holders.
+    pub(super) fn safety(&self, spec: &JobSpec, holders: &[NodeId]) -> Safety {
+        let Some(task) = spec.task.as_ref().filter(|_| !holders.is_empty()) else {
             return Safety::default();
         };
         let is_handed_over = !holders.contains(&self.node.id());

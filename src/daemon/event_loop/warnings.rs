@@ -1,4 +1,4 @@
-//! Says why a detached job needs a machine that is not always on.
+//! Says why a job needs a machine that is not always on.
 
 use super::EventLoop;
 use crate::api::messages;
@@ -16,6 +16,10 @@ impl EventLoop {
         if self.node.report().sleeps() && has_others {
             warnings
                 .extend(self.why_here(spec, holders).map(|why| format!("keep this machine {why}")));
+        }
+        if !spec.detached {
+            // Its user sees where it runs.
+            return warnings;
         }
         let terms = self.node.job_terms(spec);
         let known = self.node.directory().iter().map(|(_, entry)| entry.report());
@@ -58,7 +62,7 @@ impl EventLoop {
             "running until the job has started: it gets its data from this machine".into()
         } else {
             let job = awaited
-                .find(|job| is_here(job) && (!holders.contains(&me) || !job.spec.detached))?;
+                .find(|job| is_here(job) && (!holders.contains(&me) || job.holders.is_empty()))?;
             format!("running until job {} has ended: this one waits for it", job.spec.id)
         })
     }

@@ -32,6 +32,13 @@ impl Attachment {
         Self { output: None, input }
     }
 
+    /// The window of a lasting job may send its input at any time, for example after a night.
+    pub(crate) fn lasting() -> Self {
+        let (user, pieces) = mpsc::channel(1);
+        spawn::task(async move { user.closed().await });
+        Self { output: None, input: UserInput { pieces, taken: watch::Sender::new(None) } }
+    }
+
     /// The user of a job from before a restart of this daemon. They may reconnect.
     pub(crate) fn awaited() -> Self {
         Self { output: None, input: UserInput::awaited() }

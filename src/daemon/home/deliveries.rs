@@ -93,6 +93,8 @@ struct Shared {
     early: Permits,
     /// Wakes the deliveries that wait for others.
     changed: Notify,
+    /// Wakes those that wait for a `gpuvine run` to finish its own download.
+    retried: Notify,
 }
 
 impl Deliveries {
@@ -121,6 +123,7 @@ impl Deliveries {
             places,
             early,
             changed: Notify::new(),
+            retried: Notify::new(),
         }));
         for job in open {
             spawn::task(this.clone().follow(job));
@@ -231,9 +234,10 @@ impl Deliveries {
         self.0.known.lock().get(&job).cloned()
     }
 
-    /// Tries a late delivery again at once, because its user has just pulled the results.
+    /// Tries a delivery again at once, because its user has just downloaded the results.
     pub(crate) fn retry(&self, job: JobId) {
         self.retry_where(|id, _| id == job);
+        self.0.retried.notify_waiters();
     }
 
     fn retry_where(&self, is_meant: impl Fn(JobId, &Delivery) -> bool) {
@@ -325,6 +329,7 @@ impl Deliveries {
             let node = found.and_then(|found| Some(found.ok()?.job.place?.node.id));
             let place = self.0.places.part(&format!("{uid} {node:?}"), AT_ONCE_EACH).take().await;
             let Some(delivery) = self.any(job) else { return };
+            let retried = self.0.retried.notified();
             // The program is killed if it takes too long.
             let state = match timeout(DELIVERED_WITHIN, self.deliver(job, &delivery, false)).await {
                 Ok(Ok(state)) => state,
@@ -347,6 +352,7 @@ impl Deliveries {
             tokio::select! {
                 () = clock::sleep_until(Some(clock::now() + pause)) => {}
                 () = self.retried(job), if is_late => {}
+                () = retried, if !is_late => {}
             }
         }
         let why = format!("they could not be downloaded for a year; try `gpuvine pull {job}`");
@@ -472,7 +478,7 @@ impl Deliveries {
             Some(0) => DeliveryState::Arrived(told),
             Some(PARTIAL) => DeliveryState::Partial(told),
             Some(NEVER) => DeliveryState::Failed(told),
-            // The job has another home, and has not ended.
+            // The job has another home and has not ended, or its `gpuvine run` is downloading.
             _ if told.is_empty() => DeliveryState::Coming,
             _ => DeliveryState::Late(told),
         })

@@ -141,8 +141,7 @@ impl Editing<'_> {
         let mut found = self.files.inbox.ask(|reply| Request::Job { prefix, reply }).await?.ok()?;
         // The record that is being written may lack the edits. The next one has them.
         let next = found.changes.borrow().records_stored + 2;
-        let has_them =
-            |job: &JobSnapshot| !job.detached || job.is_stored || job.records_stored >= next;
+        let has_them = |job: &JobSnapshot| job.is_stored || job.records_stored >= next;
         found.changes.wait_for(has_them).await.ok().map(drop)
     }
 }

@@ -4,10 +4,10 @@
 
 use std::future::Future;
 
-use axum::extract::FromRequestParts;
+use axum::extract::{FromRequestParts, Request};
 use axum::http::header::{CONNECTION, UPGRADE};
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use futures::TryStreamExt as _;
@@ -33,16 +33,24 @@ impl<S: Send + Sync> FromRequestParts<S> for Upgrade {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
-        let wants = parts.headers.get(UPGRADE).is_some_and(|value| value == attach::UPGRADE);
-        let upgrade = parts.extensions.remove::<OnUpgrade>().filter(|_| wants);
-        upgrade.map(Self).ok_or_else(|| {
-            let message = format!("this path requires the header `Upgrade: {}`", attach::UPGRADE);
-            Code::UpgradeRequired.error(message)
-        })
+        Self::new(&parts.headers, parts.extensions.remove())
     }
 }
 
 impl Upgrade {
+    pub(super) fn of(request: &mut Request) -> Result<Self, ApiError> {
+        let upgrade = request.extensions_mut().remove();
+        Self::new(request.headers(), upgrade)
+    }
+
+    fn new(headers: &HeaderMap, upgrade: Option<OnUpgrade>) -> Result<Self, ApiError> {
+        let wants = headers.get(UPGRADE).is_some_and(|value| value == attach::UPGRADE);
+        upgrade.filter(|_| wants).map(Self).ok_or_else(|| {
+            let message = format!("this path requires the header `Upgrade: {}`", attach::UPGRADE);
+            Code::UpgradeRequired.error(message)
+        })
+    }
+
     /// Upgrades the connection and runs `serve` with the stream, or with `None` if the client has
     /// already disconnected.
     pub(super) fn accept<F: Future<Output = ()> + Send>(
@@ -66,18 +74,33 @@ impl Upgrade {
 
 /// Output of a job for one user.
 pub(super) struct Pieces {
-    pub(super) queue: mpsc::Receiver<Frame>,
-    /// Whether the queue has all output when it closes. That of a viewer has not, unless
-    /// [`Frame::Ended`] came before.
-    pub(super) is_complete: bool,
+    queue: mpsc::Receiver<Frame>,
+    /// Whether the queue comes from the job's own stream, and not from a viewer.
+    is_of_stream: bool,
+    /// Whether a viewer has sent [`Frame::Ended`].
+    has_end: bool,
 }
 
 impl Pieces {
+    pub(super) const fn of_stream(queue: mpsc::Receiver<Frame>) -> Self {
+        Self { queue, is_of_stream: true, has_end: false }
+    }
+
+    pub(super) const fn of_viewer(queue: mpsc::Receiver<Frame>) -> Self {
+        Self { queue, is_of_stream: false, has_end: false }
+    }
+
+    /// Whether the closed queue has had all output. The stream of a lasting job also ends when the
+    /// job gets another home.
+    fn has_had_all(&self, job: &JobSnapshot) -> bool {
+        self.has_end || self.is_of_stream && !job.details().lasts && !job.detached
+    }
+
     /// The next frame for the client; `None` after the last one. Cancel safe.
     async fn next(&mut self) -> Option<Frame> {
         let frame = self.queue.recv().await?;
         let is_end = matches!(frame, Frame::Ended(_));
-        self.is_complete |= is_end;
+        self.has_end |= is_end;
         (!is_end).then_some(frame)
     }
 }
@@ -98,17 +121,46 @@ pub(super) struct Watch {
 impl Watch {
     /// Runs until the job has ended or its user disconnects.
     pub(super) async fn run(self, stream: Option<Stream>) {
+        let (job, mut input) = (self.changes.clone(), self.input);
         let ended = match stream.map(tokio::io::split) {
             None => false,
             Some((reader, writer)) => tokio::select! {
                 ended = show(self.changes, self.pieces, self.taken, writer) => ended,
-                () = listen(reader, self.input) => false,
+                () = listen(reader, &mut input) => false,
                 () = self.hangup.wait() => false,
             },
         };
-        if ended && let Some(user) = self.user {
+        let is_detached = job.borrow().detached;
+        if (ended || is_detached)
+            && let Some(user) = self.user
+        {
             user.release();
         }
+    }
+}
+
+/// Passes on the input of a lasting job, until its window disconnects or the job leaves this home.
+pub(super) async fn feed(
+    stream: Stream,
+    input: mpsc::Sender<Bytes>,
+    mut taken: watch::Receiver<Option<u64>>,
+) {
+    let ((reader, mut writer), mut input) = (tokio::io::split(stream), Some(input));
+    let confirm = async {
+        while taken.changed().await.is_ok() {
+            let frame = Frame::StdinTaken(*taken.borrow_and_update());
+            if attach::write(&mut writer, &frame).await.is_err() {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        () = confirm => {}
+        () = listen(reader, &mut input) => {}
+    }
+    // A window that is gone may come back, so this is not the end of the input.
+    if let Some(input) = input {
+        spawn::task(async move { input.closed().await });
     }
 }
 
@@ -136,6 +188,8 @@ async fn show(
             upto = next(&mut taken) => Frame::StdinTaken(upto),
             frame = pieces.next(), if more => match frame {
                 Some(frame) => frame,
+                // The client reconnects, and gets the rest from a viewer.
+                None if pieces.is_of_stream && !pieces.has_had_all(&changes.borrow()) => return true,
                 None => {
                     more = false;
                     continue;
@@ -153,7 +207,7 @@ async fn show(
                             }
                         }
                         // If it is missing, the client reconnects for the rest.
-                        if pieces.is_complete {
+                        if pieces.has_had_all(&job) {
                             // The job has ended, even if the client does not receive this.
                             let _ = attach::write(&mut writer, &Frame::Ended(view())).await;
                         }
@@ -193,17 +247,17 @@ async fn next(taken: &mut Option<watch::Receiver<Option<u64>>>) -> Option<u64> {
 }
 
 /// Receives input until the client disconnects.
-async fn listen(reader: ReadHalf<Stream>, mut input: Option<mpsc::Sender<Bytes>>) {
+async fn listen(reader: ReadHalf<Stream>, input: &mut Option<mpsc::Sender<Bytes>>) {
     let mut frames = attach::frames(reader);
     loop {
         match frames.try_next().await {
             Ok(Some(Frame::Stdin(bytes))) => {
-                if let Some(input) = &input {
+                if let Some(input) = input {
                     // Fails if the task has ended; the client is about to be told.
                     let _ = input.send(bytes).await;
                 }
             }
-            Ok(Some(Frame::StdinEof)) => input = None,
+            Ok(Some(Frame::StdinEof)) => *input = None,
             Ok(Some(_)) => {}
             Ok(None) => return,
             Err(error) => {

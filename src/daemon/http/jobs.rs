@@ -6,6 +6,7 @@ pub(super) mod changes;
 pub(super) mod edits;
 pub(super) mod elements;
 pub(super) mod folder;
+pub(super) mod lasting;
 pub(super) mod logs;
 pub(super) mod viewer;
 pub(super) mod why;
@@ -284,7 +285,7 @@ async fn stored_change(
     outlives_restart: bool,
 ) -> Result<JobSnapshot, ApiError> {
     let id = views::id(job);
-    if job.detached {
+    if job.detached || job.details().lasts {
         // An element is a part of its array's record, and has no more news once it has ended.
         let record = job.element.map_or(job.task.job, |element| element.array).to_string();
         let stored = async {
@@ -338,7 +339,7 @@ pub(super) async fn submit(
         let (results, details) = (submit.results.clone(), submit.details.clone());
         results.as_ref().map_or(Ok(()), check_results)?;
         let mut draft = Box::new(draft(submit, after, owner, None)?);
-        draft.command.carried = carried(&draft, results.as_ref());
+        draft.command.carried = carried(&draft, results.as_ref().map(|it| &it.wanted));
         draft.need.data.extend(lenders);
         options.results =
             results.as_ref().map(|results| ResultFiles::Named(results.wanted.clone()));
@@ -363,24 +364,30 @@ pub(super) async fn submit(
     let forwards = submit.stdin;
     // The tasks of a job over several nodes have to reach their home, also while nobody reads their
     // output. So that has a stream of its own, which also follows them if all start again.
+    // The same goes for a job that may start again.
+    let may_restart = submit.retries.is_some() || submit.contact_limit.is_some();
+    let results = match submit.options().results {
+        Some(ResultFiles::Named(wanted)) => Some(wanted),
+        _ => None,
+    };
     let (output, queue) = match submit.nodes {
-        None | Some(1) => Some(mpsc::channel(PIECES_MAX)).unzip(),
-        Some(_) => (None, None),
+        None | Some(1) if !may_restart => Some(mpsc::channel(PIECES_MAX)).unzip(),
+        _ => (None, None),
     };
     let attachment = Attachment { output, input: stdin };
     let mut draft = Box::new(draft(submit, after, owner, Some(attachment))?);
-    draft.command.carried = carried(&draft, None);
+    draft.command.carried = carried(&draft, results.as_ref());
     draft.need.data.extend(lenders);
     draft.command.add_options(&options);
     api.check_files(&draft.command, &peer, false).await?;
     let submitted = api.ask(|reply| Request::Submit { draft, reply }).await??;
     let pieces = match queue {
         // The job ends only after all of its output is in the queue.
-        Some(queue) => Pieces { queue, is_complete: true },
+        Some(queue) => Pieces::of_stream(queue),
         None => {
             let wanted = (Some(1), [Some(0); 2]);
             let queue = viewer(&api, submitted.changes.clone(), wanted, Extent::default(), true);
-            Pieces { queue, is_complete: false }
+            Pieces::of_viewer(queue)
         }
     };
     let watch = Watch {
@@ -440,6 +447,8 @@ pub(super) struct From {
     skip_redraws: bool,
     /// Whether the attempts after `from_attempt` are all read, and not only the latest.
     all_attempts: bool,
+    /// Whether the client only reads, so that the job does not end with it.
+    only_output: bool,
 }
 
 /// Attaches to a detached job, or again to another one after a restart of this daemon. Output
@@ -453,12 +462,16 @@ pub(super) async fn attach(
 ) -> Result<Response, ApiError> {
     let found = find_with_output(&api, &peer, job).await?;
     let job = found.job.task.job;
+    let is_remote = matches!(peer.user, User::Remote { .. });
+    let lasts = found.job.details().lasts;
     // A detached job continues without its user, and has no input.
-    let is_attached = !found.job.detached;
-    if is_attached && matches!(peer.user, User::Remote { .. }) {
+    let is_attached = !(found.job.detached || lasts && (is_remote || from.only_output));
+    if is_attached && is_remote {
         let message = format!("job {job} belongs to a `gpuvine run` on its home");
         return Err(Code::NotDetached.error(message));
     }
+    // The input of a lasting job has a connection of its own, to the job's home.
+    let has_input = is_attached && !lasts;
     let place = if is_attached { None } else { Some(api.reader()?) };
     let wanted = [Some(from.stdout), Some(from.stderr)];
     let (wanted, latest) = ((from.from_attempt, wanted), Latest::new(from.tail, None));
@@ -467,16 +480,16 @@ pub(super) async fn attach(
     let queue = viewer(&api, found.changes.clone(), wanted, extent, true);
     let user = is_attached.then(|| CancelOnDrop::new(job, api.inbox.clone()));
     let (input, stdin, taken) = user_input();
-    if is_attached {
+    if has_input {
         let resume = Request::Resume { job, from: from.stdin.unwrap_or(0), input: stdin };
         api.inbox.tell(resume).await;
     }
     let watch = Watch {
         user,
         changes: found.changes,
-        pieces: Pieces { queue, is_complete: false },
-        input: from.stdin.filter(|_| is_attached).map(|_| input),
-        taken: from.stdin.filter(|_| is_attached).map(|_| taken),
+        pieces: Pieces::of_viewer(queue),
+        input: from.stdin.filter(|_| has_input).map(|_| input),
+        taken: from.stdin.filter(|_| has_input).map(|_| taken),
         hangup: peer.hangup,
     };
     Ok(upgrade.accept(async move |stream| {

@@ -141,7 +141,7 @@ fn is_for_admins(request: &Request) -> bool {
 pub(super) async fn forward(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
-    mut request: Request,
+    request: Request,
 ) -> Result<Response, ApiError> {
     let path = request.uri().path_and_query().map_or("", |path| path.as_str());
     let as_admin = path.starts_with("/v1/admin/");
@@ -161,14 +161,25 @@ pub(super) async fn forward(
     if node == api.streams.me {
         return Err(Code::BadNode.error(format!("this is the node itself: use /v1/{rest}")));
     }
-    let uri: Uri = format!("/v1/{rest}").parse().map_err(|_| no_such_path())?;
-    *request.uri_mut() = uri;
+    let path = format!("/v1/{rest}");
+    pass_on(&api, &peer, (node, &path), request, as_admin).await
+}
+
+/// Sends a request to this path of a node, and joins the two connections if they are upgraded.
+pub(super) async fn pass_on(
+    api: &Api,
+    peer: &Peer,
+    (node, path): (NodeId, &str),
+    mut request: Request,
+    as_admin: bool,
+) -> Result<Response, ApiError> {
+    *request.uri_mut() = path.parse::<Uri>().map_err(|_| no_such_path())?;
     let has_files = ["/edits", "/folder"].iter().any(|end| request.uri().path().ends_with(end));
     let is_cancel = ["/cancel", "/end"].iter().any(|end| request.uri().path().ends_with(end));
     let client = request.extensions_mut().remove::<OnUpgrade>();
-    let (mut response, place) = send(&api, &peer, node, request, as_admin).await?;
+    let (mut response, place) = send(api, peer, node, request, as_admin).await?;
     if as_admin && is_cancel && response.status().is_success() {
-        return record_cancel(&api, &peer, response.map(Body::new)).await;
+        return record_cancel(api, peer, response.map(Body::new)).await;
     }
     if let (StatusCode::SWITCHING_PROTOCOLS, Some(client)) = (response.status(), client) {
         let home = hyper::upgrade::on(&mut response);

@@ -30,6 +30,8 @@ pub(crate) enum Feature {
     Holding,
     /// It installs images and Python packages.
     Installing,
+    /// It can be the home of an attached job of another node, and passes its input on.
+    LastingJobs,
     /// It gets the checkpoints of a job from the nodes of earlier jobs.
     LentResults,
     /// It runs a job as the user that the job's mandate names.
@@ -101,7 +103,9 @@ impl Report {
             Feature::SharedGpus => self.shares_gpus,
             Feature::Steps => self.runs_steps,
             Feature::Terminals => self.gives_terminals,
-            Feature::TorchBuilds => Release::of(&self.software) > Release::V0_4,
+            Feature::LastingJobs | Feature::TorchBuilds => {
+                Release::of(&self.software) > Release::V0_4
+            }
             Feature::CloudGpuNames
             | Feature::Departures
             | Feature::GraceCaps

@@ -19,7 +19,7 @@ use crate::model::results::Wanted;
 use crate::model::time::WallTime;
 use crate::results::arrival::Arrival;
 use crate::results::index::{Common, IndexedJob};
-use crate::results::indexes::index_of;
+use crate::results::indexes::{index_of, index_with};
 use crate::results::rebuild::account_from_node;
 use crate::results::scope::Scope;
 use crate::results::wanted::{has_results, option_values, patterns_of};
@@ -111,8 +111,7 @@ impl Search<'_> {
     /// job's results had arrived. The sign is an earlier version of one of those results.
     async fn entry_of_original(&self, job: &JobView, is_latest: bool) -> Option<IndexedJob> {
         let directory = Path::new(job.command_line.as_ref()?.directory.as_ref()?);
-        let found = directory.ancestors().find_map(|it| Some((it, index_of(it).job(&job.id)?)));
-        let Some((root, indexed)) = found else {
+        let Some((root, indexed)) = index_with(job) else {
             if is_latest && self.may_be_early_copy(job, directory) {
                 self.tell_meant_for(job, directory);
             }

@@ -283,13 +283,14 @@ impl Search<'_> {
     /// False while a job that this machine shows as unended may have ended. After a start or a
     /// sleep, the daemon shows the old state for a moment.
     async fn is_current(&self, job: &JobView, watched: &Watched) -> Result<bool, Error> {
-        if has_rebooted(&watched.indexed) {
+        let is_only_here = !job.detached && !job.details.lasts;
+        if is_only_here && has_rebooted(&watched.indexed) {
             let node = job.node.as_deref().unwrap_or_default();
             let has_waited = clock::now().since(watched.since) >= END_LEARNED_WITHIN;
             return Ok(job.state != JobStatus::Running
                 || has_waited && self.client.presence(node).await? == Some(Presence::Up));
         }
-        if watched.facts.is_attached {
+        if is_only_here && watched.facts.is_attached {
             return Ok(true);
         }
 

@@ -65,16 +65,26 @@ const STEADY: recording::Limits = recording::Limits {
     returns: 0,
     crash: None,
     spare: false,
+    lasts: false,
 };
 
 /// Two nodes want to be the home, and each believes that it is right.
 pub(super) const CONTESTED: recording::Limits =
     recording::Limits { grants: 0, numbers: 7, losses: 1, ..STEADY };
 
+/// An attached job gets holders, and its home loses power at any step of that.
+pub(super) const LASTING: recording::Limits =
+    recording::Limits { lasts: true, grants: 2, numbers: 5, crash: Some(0), ..STEADY };
+
 /// The models of records.
-pub(crate) const RECORDS: [(&str, recording::Limits); 9] = [
+pub(crate) const RECORDS: [(&str, recording::Limits); 11] = [
     ("records-of-a-home-that-crashes", recording::Limits { grants: 2, crash: Some(0), ..STEADY }),
     ("records-on-a-holder-that-crashes", recording::Limits { crash: Some(2), ..STEADY }),
+    ("records-of-a-lasting-job", LASTING),
+    (
+        "records-of-a-lasting-job-taken-over",
+        recording::Limits { losses: 1, crash: None, ..LASTING },
+    ),
     ("records-contested", CONTESTED),
     (
         "records-contested-by-a-home-that-crashes",

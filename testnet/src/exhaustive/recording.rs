@@ -5,6 +5,8 @@
 //! gone, rightly or not. A home can also consider another holder gone, and replaces it. If there
 //! are too few nodes, it does without.
 //!
+//! A lasting job is attached at first, and gets its holders at any later moment.
+//!
 //! Each grant is for another node, so that only the record can prevent two attempts at once.
 
 mod job;
@@ -56,6 +58,8 @@ pub(crate) struct Limits {
     pub(crate) crash: Option<usize>,
     /// Whether there is a fourth node.
     pub(crate) spare: bool,
+    /// Whether the job is attached, and is handed over.
+    pub(crate) lasts: bool,
 }
 
 /// Deliberate bugs, each to prove that a rule detects it.
@@ -73,6 +77,8 @@ pub(crate) enum Sabotage {
     KeepEpoch,
     /// A home offers a task before the record of the attempt is stored.
     OfferFirst,
+    /// After a loss of power, a home takes its own record for the latest one.
+    TrustOldRecord,
 }
 
 /// A task: granted to one home, for one attempt.
@@ -323,6 +329,8 @@ impl Model for Recording {
             let events = [
                 (node == 0 && !member.is_submitted(), Event::Submit),
                 (member.is_storing(), Event::Sync),
+                (member.may_last(), Event::Last),
+                (member.has_unflushed(), Event::Flush),
                 (left.grants > 0 && member.wants_gpus(), Event::Grant),
                 (left.crash == Some(node), Event::Crash),
                 (left.losses > 0 && node == 1 && !gone(&0), Event::Lose(0)),
@@ -370,6 +378,11 @@ impl Model for Recording {
     fn missing(&self, seen: Sights) -> Vec<&'static str> {
         let Limits { down, grants, losses, replacements, returns, crash, spare, .. } = self.limits;
         let (is_lost, is_home) = (losses > 0, crash == Some(0));
+        if self.limits.lasts {
+            let taken_over = [TAKEN_OVER, FOUND].map(|sight| (is_lost, sight));
+            return seen
+                .missing(&[&[(true, ENDED), (is_home, RECALLED)], &taken_over[..]].concat());
+        }
         seen.missing(&[
             (grants > 0 && !down, ENDED),
             (is_lost, TAKEN_OVER),

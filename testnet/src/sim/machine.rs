@@ -199,6 +199,8 @@ pub(crate) struct Temper {
     pub(crate) software: Option<Software>,
     /// Whether its user keeps it off temporary nodes.
     pub(crate) avoids_temporary: bool,
+    /// Whether it is attached, and its user hands it over.
+    pub(crate) lasts: bool,
 }
 
 impl Temper {
@@ -225,6 +227,10 @@ pub(crate) struct Home {
     pub(crate) end: HomeStream,
     /// The bytes of input that the user has not typed yet.
     pub(crate) to_type: Range<u64>,
+    /// Whether the input goes on after those bytes.
+    pub(crate) stays_open: bool,
+    /// Whether the window of a lasting job is connected to this home.
+    pub(crate) is_fed: bool,
     pub(crate) stream: Option<StreamId>,
     /// The job never ran: the home ends with its last opening.
     pub(crate) let_go: bool,
@@ -236,7 +242,16 @@ impl Home {
     /// `input`: how many bytes the attached user will type, if there is one.
     pub(crate) fn new(input: Option<u64>) -> Self {
         let end = HomeStream::new(INPUT, input.is_some());
-        Self { end, to_type: 0..input.unwrap_or(0), stream: None, let_go: false, moving: None }
+        let to_type = 0..input.unwrap_or(0);
+        Self {
+            end,
+            to_type,
+            stays_open: false,
+            is_fed: false,
+            stream: None,
+            let_go: false,
+            moving: None,
+        }
     }
 }
 

@@ -88,6 +88,8 @@ pub(crate) enum Fault {
     Temporary,
     /// In the end, servers are drained and leave for good, one after another.
     Retire,
+    /// Attached jobs last and are handed over, and machines fail at each step of that.
+    HandOver,
 }
 
 impl Fault {
@@ -110,6 +112,7 @@ impl Fault {
                 | Self::Mixed
                 | Self::Temporary
                 | Self::Retire
+                | Self::HandOver
         )
     }
 
@@ -218,6 +221,9 @@ pub(crate) struct Wishes {
     /// Give the machines different roles and users, and cut their network
     #[arg(long, conflicts_with = "services")]
     pub(crate) roles: bool,
+    /// Let attached jobs last, so that they are handed over
+    #[arg(long)]
+    pub(crate) hand_over: bool,
 }
 
 fn parse_hours(text: &str) -> Result<Duration, String> {
@@ -273,6 +279,7 @@ impl Options {
         drawn.extend(wishes.roles.then_some(Fault::Isolate));
         drawn.extend((seed % 19 < 7).then_some(Fault::Temporary));
         drawn.extend((seed % 23 < 12).then_some(Fault::Retire));
+        drawn.extend(wishes.hand_over.then_some(Fault::HandOver));
         drawn.retain(|fault| !wishes.without.as_ref().is_some_and(|without| without.has(*fault)));
         let mut faults = wishes.faults.clone().unwrap_or(Faults(drawn));
         let is_open = faults.has(Fault::Sleep) && wishes.nodes.is_none() && wishes.gpus.is_none();

@@ -103,6 +103,14 @@ pub(crate) enum Sabotage {
     ForgetRestarts,
     /// A drained server leaves without waiting until others hold its jobs.
     LeaveAtOnce,
+    /// The holders hear of a lasting job before its home has stored that it has holders.
+    HandOverAtOnce,
+    /// A lasting job is stored only on the machine of its user.
+    KeepAttached,
+    /// The home of a job never hears what its submitter wishes.
+    DropWishes,
+    /// A window continues after output that it has never shown.
+    SkipUnread,
 }
 
 #[cfg(test)]
@@ -362,6 +370,15 @@ mod tests {
     #[test]
     fn a_job_that_is_run_again_is_seen() {
         caught_from(307, Sabotage::ForgetOutcomes, "no_second_run", "reset,isolate");
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_broken_hand_over_is_seen() {
+        caught(Sabotage::HandOverAtOnce, "no_second_run", "handover,kill,power,sleep,slowdisk");
+        caught(Sabotage::KeepAttached, "jobs_end_without_laptops", "handover,sleep");
+        caught(Sabotage::DropWishes, "comes_to_rest", "handover,sleep");
+        caught(Sabotage::SkipUnread, "streams_are_exact", "handover,sleep");
     }
 
     #[test]

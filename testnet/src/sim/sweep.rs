@@ -27,8 +27,11 @@ pub(crate) struct Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}\nreplay: testnet sim --seed {}", self.violation, self.seed)?;
-        let Wishes { mesh, nodes, gpus, jobs, chaos, faults, without, services, roles } =
+        let Wishes { mesh, nodes, gpus, jobs, chaos, faults, without, services, roles, hand_over } =
             &self.wishes;
+        if *hand_over {
+            f.write_str(" --hand-over")?;
+        }
         if *services {
             f.write_str(" --services")?;
         }

@@ -28,6 +28,7 @@ mod standby;
 pub(super) mod temporary;
 mod users;
 pub(crate) mod watched;
+mod windows;
 
 use std::any::type_name_of_val;
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,6 +99,8 @@ pub(crate) struct World {
     pub(crate) batches: BTreeMap<JobId, Batch>,
     /// The job that users see, for each batch and each task on several nodes that was offered.
     wholes: BTreeMap<JobId, JobId>,
+    /// The `gpuvine run` of each lasting job.
+    windows: BTreeMap<JobId, windows::Window>,
     pub(crate) service: ServiceHistory,
     /// `rng` decides what happens around the core, `chance` what fails.
     pub(crate) rng: ChaCha12Rng,
@@ -149,6 +152,7 @@ impl World {
             submitters: BTreeMap::new(),
             batches: BTreeMap::new(),
             wholes: BTreeMap::new(),
+            windows: BTreeMap::new(),
             service: ServiceHistory::default(),
             rng: options.rng(2),
             chance: options.rng(3),

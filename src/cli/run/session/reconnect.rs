@@ -1,5 +1,7 @@
 //! Attaches to a job again after its daemon was restarted.
 
+use tokio::time::timeout;
+
 use super::{PATIENCE, Session, interrupted};
 use crate::api::Code;
 use crate::api::client::{Attached, ClientError, FOLLOW_AGAIN, FOLLOWED_FOR, RESTARTS_WITHIN};
@@ -38,9 +40,16 @@ impl Session<'_> {
                 self.message(&told);
             }
             let client = self.client.with_all_attempts(self.files.is_background);
+            let (is_viewer, next, tail) = (self.is_viewer, self.next, self.tail);
+            let attach = async {
+                match is_viewer {
+                    true => client.attach_to_output(&job, next, tail).await,
+                    false => client.attach(&job, next, tail, input).await,
+                }
+            };
             let attached = tokio::select! {
-                attached = client.attach(&job, self.next, self.tail, input) => attached,
-                signal = self.signals.next() => return Err(self.given_up(&job, signal)),
+                attached = attach => attached,
+                signal = self.signals.next() => return Err(self.given_up(&job, signal).await),
             };
             match attached {
                 Ok(stream) => {
@@ -70,7 +79,7 @@ impl Session<'_> {
             }
             tokio::select! {
                 () = clock::sleep_until(Some(clock::now() + pause)) => {}
-                signal = self.signals.next() => return Err(self.given_up(&job, signal)),
+                signal = self.signals.next() => return Err(self.given_up(&job, signal).await),
             }
         }
     }
@@ -80,7 +89,7 @@ impl Session<'_> {
         let anywhere = self.client.anywhere();
         let found = tokio::select! {
             found = anywhere.find(job) => found,
-            signal = self.signals.next() => return Err(self.given_up(job, signal)),
+            signal = self.signals.next() => return Err(self.given_up(job, signal).await),
         };
         match found {
             Ok((home, _)) => self.client = home,
@@ -94,9 +103,14 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// The user interrupts while no daemon runs, so the job cannot be cancelled.
-    fn given_up(&self, job: &str, signal: u8) -> Failure {
-        self.message(&format!("job {job} was not cancelled: the daemon is not running"));
+    /// The user interrupts between two connections, which the daemon would not notice.
+    async fn given_up(&self, job: &str, signal: u8) -> Failure {
+        let client = self.client.clone().retry_for(Duration::ZERO);
+        let cancel = timeout(PATIENCE, client.cancel(job, false));
+        // A daemon that has not answered yet waits for the holders, and repeats the cancellation.
+        if self.is_viewer || matches!(cancel.await, Ok(Err(_))) {
+            self.message(&format!("job {job} was not cancelled: the daemon is not running"));
+        }
         interrupted(signal)
     }
 }

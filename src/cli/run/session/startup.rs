@@ -1,5 +1,7 @@
 //! Gives up a job whose files have changed before its start, so that it can be submitted again.
 
+use std::io::IsTerminal as _;
+
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -8,6 +10,7 @@ use super::Session;
 use crate::api::{Code, JobReason, JobStatus, JobView};
 use crate::cli::exit::Failure;
 use crate::cli::run::input::stdin;
+use crate::cli::run::lasting::without_key;
 use crate::model::time::Duration;
 use crate::spawn;
 
@@ -15,8 +18,28 @@ use crate::spawn;
 const REPORTED_WITHIN: Duration = Duration::from_secs(1);
 
 impl Session<'_> {
-    /// Standard input. While the job may be given up, the input stays unread for the next one.
-    pub(super) fn stdin(&self) -> mpsc::Receiver<Bytes> {
+    /// Standard input, if the job `reads` it. A terminal is read in any case, for the key that
+    /// detaches the job.
+    pub(super) fn stdin(&self, reads: bool) -> Option<mpsc::Receiver<Bytes>> {
+        if !std::io::stdin().is_terminal() {
+            return reads.then(|| self.piped_input());
+        }
+        let mut typed = without_key(stdin(), self.key.clone());
+        if reads {
+            return Some(typed);
+        }
+        let mut seen = self.seen();
+        spawn::task(async move {
+            tokio::select! {
+                () = async { while typed.recv().await.is_some() {} } => {}
+                _ = seen.wait_for(|job| job.as_ref().is_some_and(|job| job.state.is_ended())) => {}
+            }
+        });
+        None
+    }
+
+    /// While the job may be given up, the input stays unread for the next one.
+    fn piped_input(&self) -> mpsc::Receiver<Bytes> {
         if self.startup.is_none() {
             return stdin();
         }

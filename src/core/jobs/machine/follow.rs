@@ -91,6 +91,8 @@ impl Jobs {
             _ => return,
         };
         entry.record.state = JobState::Running { place, since, connected: true };
+        // Its node has this attempt, and the holders get each later one.
+        entry.record.outdated &= !entry.record.is_lasting();
         entry.connected_at = now;
         if fresh {
             entry.tries = 0;

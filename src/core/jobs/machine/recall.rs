@@ -77,12 +77,16 @@ impl Jobs {
     /// A job from before the daemon's restart, or one that ended while another node was its home.
     pub(super) fn on_recall(
         &mut self,
-        record: JobRecord,
+        mut record: JobRecord,
         now: Instant,
         at: WallTime,
         out: &mut Outbox<Effect>,
     ) {
         let job = record.spec.id;
+        if record.awaits_holders() {
+            // They may have got it, and one of them may have taken it over.
+            record.spec.origin = Some(self.me);
+        }
         if let Some(known) = self.jobs.get_mut(&job) {
             // It came from the register, which may not say yet that its user has cancelled it.
             known.record.cancelled |= known.unconfirmed && record.cancelled;
@@ -199,7 +203,7 @@ impl Jobs {
         Some(*entry)
     }
 
-    /// Jobs that were offered return to their node, which knows their state. Detached jobs keep
+    /// Jobs that were offered return to their node, which knows their state. Jobs with holders keep
     /// waiting. Other waiting jobs need their users, who have their standard input.
     fn resume(
         &mut self,
@@ -218,8 +222,10 @@ impl Jobs {
             record.forget_what_is_done();
         }
         let waits = matches!(record.state, JobState::Waiting { .. });
+        // A lasting job that is outdated has never reached its holders, and may have run from here.
+        let is_stored = record.spec.detached || record.spec.origin.is_some() && !record.outdated;
         // Without its spec, it was never accepted.
-        let can_start = record.spec.detached && record.spec.task.is_some();
+        let can_start = is_stored && record.spec.task.is_some();
         if can_start {
             // No offer was sent before its record was synced.
             record.outdated = false;
@@ -263,6 +269,6 @@ fn may_continue_with_user(record: &JobRecord) -> bool {
         JobState::Starting { .. } => record.spec.gang.is_none(),
         _ => false,
     };
-    let is_attached = !record.spec.detached && !record.spec.is_part();
+    let is_attached = !record.spec.detached && !record.spec.is_part() && !record.is_lasting();
     is_unstarted && is_attached && record.spec.task.is_some() && !record.outdated
 }

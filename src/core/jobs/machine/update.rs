@@ -49,6 +49,12 @@ impl Jobs {
                 _ => self.steer(job, *steering, now, out),
             };
         }
+        if change.detaches {
+            let spec = &mut entry.record.spec;
+            // A detached job would start again although its record may lack an attempt.
+            spec.detached |= spec.origin.is_some() && !entry.record.outdated;
+            spec.details_mut().is_to_detach = !spec.detached;
+        }
         let asks_again = matches!(entry.record.state, JobState::Waiting { .. })
             && (change.time_limit_secs.is_some()
                 || change.priority.is_some()

@@ -29,11 +29,12 @@ pub fn fits(task: &TaskSpec) -> bool {
 /// The value of a job's register.
 pub(super) fn replica(record: &JobRecord, home: NodeId, home_stays_on: bool) -> Replica {
     let task = record.spec.task.as_deref().cloned();
-    let files = task.as_ref().and_then(|task| task.files.as_ref());
+    let with_files = task.as_ref().filter(|_| record.needs_files());
+    let files = with_files.and_then(|task| task.files.as_ref());
     Replica {
         files: files.map(|files| files.manifest),
         carried: record.carried(),
-        data: task.iter().flat_map(TaskSpec::shared_manifests).collect(),
+        data: with_files.into_iter().flat_map(TaskSpec::shared_manifests).collect(),
         home,
         epoch: record.epoch,
         origin: record.spec.origin.unwrap_or(home),

@@ -257,7 +257,7 @@ impl Node {
                 job.place = Some(place);
             }
             // Another node may be the home, with another end: this one may have been cut off.
-            JobState::Ended { place, started, .. } if job.detached && !job.is_stored => {
+            JobState::Ended { place, started, .. } if !job.is_stored => {
                 job.state = JobStatus::Running;
                 job.place = place.as_ref().map(|place| self.job_place(record, place, now));
                 job.started = *started;
@@ -346,6 +346,7 @@ impl Node {
             directory: directory(spec),
             command_line: line.map(|mut line| {
                 line.details.held = record.held;
+                line.details.lasts = record.is_lasting();
                 line.details.temporary_nodes.clear();
                 line.details.standing = standing;
                 line.details.running = self.running_elements(record);

@@ -98,8 +98,8 @@ async fn program(
     // An admin may look also if the operator allows no upgrades.
     api.check(&peer.user, Action::Upgrade { is_allowed: true })?;
     let jobs = api.ask(|reply| inbox::Request::Jobs { all: false, reply }).await?;
-    let waiting =
-        jobs.iter().filter(|job| job.state == JobStatus::Waiting && !job.detached).count();
+    let attached = jobs.iter().filter(|job| !job.detached && !job.details().lasts);
+    let waiting = attached.filter(|job| job.state == JobStatus::Waiting).count();
     let view = api.maintenance.upgrades.view(api.upgrades(&peer).is_ok(), waiting).await;
     view.map(Json).map_err(|error| Code::Failed.error(format!("cannot read the program: {error}")))
 }

@@ -9,7 +9,7 @@ use crate::api::admin::{Continued, ListedNode, Lost};
 use crate::api::admin::{ReservationChange, Reservations};
 use crate::api::all_jobs::{AllJobs, AllJobsQuery};
 use crate::api::client::in_place::{InPlace, InPlaceNodes};
-use crate::api::client::{Cancellation, Edited, JobIds};
+use crate::api::client::{Cancellation, Edited, HandOver, JobIds};
 use crate::api::disk::{Clean, Cleaned, Delivered, DiskQuery, Disks, OutputFollower};
 use crate::api::events::{Events, EventsQuery};
 use crate::api::history::{History, HistoryQuery, Usage, UsageBy, UsageQuery};
@@ -197,6 +197,17 @@ fn job_changes() -> Vec<Route> {
             .with::<bool>(&["now"])
             .takes::<JobIds>()
             .lists::<Cancellation>(),
+        post("/v1/jobs/{job}/hand-over", "Let an attached job outlast this machine")
+            .about(
+                "The job gets holders like a detached job, and this daemon downloads its `results` \
+                 unless the client does. The job still ends when the client disconnects. The \
+                 attached stream may then close, and the client attaches again.",
+            )
+            .takes::<HandOver>()
+            .gives::<JobView>(),
+        post("/v1/jobs/{job}/detach", "Detach a job that was handed over")
+            .about("Repeat the request after the error `not_ready`.")
+            .gives::<JobView>(),
         post("/v1/jobs/{job}/hold", "Hold a waiting job").gives::<JobView>(),
         post("/v1/jobs/{job}/release", "Let a held job start").gives::<JobView>(),
         post("/v1/jobs/{job}/requeue", "Start a running job again")
@@ -256,10 +267,14 @@ fn streams() -> Vec<Route> {
                  since, the output starts at the first byte of the latest attempt; with \
                  `all_attempts=true`, no attempt is skipped. `tail=N` starts at the last N lines \
                  of each output instead. With `skip_redraws=true`, those lines have only the \
-                 latest state of each progress bar.",
+                 latest state of each progress bar. With `only_output=true`, a job that was handed \
+                 over does not end with the client.",
             )
             .with::<u64>(&offsets)
-            .with::<bool>(&["all_attempts", "skip_redraws"])
+            .with::<bool>(&["all_attempts", "only_output", "skip_redraws"])
+            .with::<u64>(&["stdin"]),
+        post("/v1/jobs/{job}/input", "Send the input of a job that was handed over")
+            .about("The stream has only the frames for input. `stdin` is their first offset.")
             .with::<u64>(&["stdin"]),
         post("/v1/jobs/{job}/access", "Connect to a port or a new process in a job")
             .about(

@@ -7,9 +7,8 @@ use crate::api::json::Json;
 use crate::api::{ApiError, Code, JobReason, JobView, messages};
 use crate::core::jobs::Input;
 use crate::core::node::snapshot::{JobSnapshot, JobStatus};
-use crate::daemon::home::sharing::Sharing;
 use crate::daemon::http::{Api, stopping};
-use crate::daemon::inbox::{Request, Submitted};
+use crate::daemon::inbox::{Request, Safety, Submitted};
 use crate::daemon::views;
 use crate::model::time::Duration;
 
@@ -58,23 +57,27 @@ pub(in crate::daemon::http) async fn accepted(
             return Err(Code::NotStored.error(message).hint(hint));
         }
     }
-    let is_handed_over = submitted.sharing.as_ref().is_some_and(Sharing::is_hand_over);
-    let files_only_here = match submitted.sharing {
-        Some(sharing) => !sharing.finish(changes.clone()).await,
-        None => false,
-    };
+    let record_only_here = submitted.safety.stored_alone;
+    let (files_only_here, mut warnings) = until_safe(submitted.safety, &changes).await;
     submitted.user.release();
     wait_for_controller(api, &mut changes).await;
-    let record_only_here = submitted.stored_alone;
-    let mut warnings = submitted.warnings;
-    if files_only_here {
-        let warning = if is_handed_over { NOT_HANDED_OVER } else { FILES_ONLY_HERE };
-        warnings.push(warning.into());
-    }
     warnings.extend(messages::unfit_warning(&changes.borrow()));
     let warnings = Some(warnings);
     let job = views::job(&changes.borrow());
     Ok(Json(JobView { files_only_here, record_only_here, warnings, ..job }))
+}
+
+/// Waits until a job does not need this machine any more, or other nodes have given up. Returns
+/// whether its files are only here, and the warnings for its user.
+pub(in crate::daemon::http) async fn until_safe(
+    Safety { sharing, mut warnings, .. }: Safety,
+    changes: &watch::Receiver<JobSnapshot>,
+) -> (bool, Vec<String>) {
+    let Some(sharing) = sharing else { return (false, warnings) };
+    let warning = if sharing.is_hand_over() { NOT_HANDED_OVER } else { FILES_ONLY_HERE };
+    let files_only_here = !sharing.finish(changes.clone()).await;
+    warnings.extend(files_only_here.then(|| warning.to_owned()));
+    (files_only_here, warnings)
 }
 
 /// Waits for the controller's first answer, so that the submission of an impossible job fails.

@@ -209,10 +209,7 @@ pub(in crate::daemon::http) fn check_results(results: &Results) -> Result<(), Ap
 
 /// The results that a later attempt of a job gets, if there may be one. A single job without such
 /// results has this too, for its edits.
-pub(in crate::daemon::http) fn carried(
-    draft: &Draft,
-    results: Option<&Results>,
-) -> Option<Carried> {
+pub(in crate::daemon::http) fn carried(draft: &Draft, results: Option<&Wanted>) -> Option<Carried> {
     let may_leave = match &draft.gang {
         Some(gang) => gang.leaves_lost_nodes,
         None => {
@@ -224,10 +221,14 @@ pub(in crate::daemon::http) fn carried(
         || may_be_requeued
         || draft.command.grace_secs().is_some()
         || draft.start.retries > 0 && draft.array.is_none();
-    draft.command.files.as_ref()?;
+    let files = draft.command.files.as_ref()?;
 
     let wanted = match results {
-        Some(results) if starts_again => results.wanted.clone(),
+        Some(results) if starts_again => results.clone(),
+        // Without `--out`, any file may be its checkpoint.
+        None if may_leave && draft.array.is_none() => {
+            Results::of_new_files("".into(), &files.folder).wanted
+        }
         _ if draft.array.is_none() => Wanted::default(),
         _ => return None,
     };
@@ -319,10 +320,9 @@ fn start_options(submit: &Submit, after: Vec<After>) -> Result<StartOptions, Api
             format!("--grace can be {} minutes at most, not {secs} s", GRACE_SECS_MAX / 60);
         return Err(Code::BadRequest.error(message));
     }
-    if !submit.detached
-        && (submit.retries.is_some() || grace.is_some() || submit.contact_limit.is_some())
-    {
-        let message = "only a detached job can start again";
+    let may_restart = submit.retries.is_some() || submit.contact_limit.is_some();
+    if !submit.detached && (grace.is_some() || may_restart && submit.stdin) {
+        let message = "only a job without input can start again, and only a detached one gives way";
         return Err(Code::NotDetached.error(message).hint("add `-d`"));
     }
     let retries = submit.retries.unwrap_or(0);

@@ -76,6 +76,13 @@ impl Api {
         &self.streams.executor.launcher.job_files.store
     }
 
+    /// Whether a `gpuvine run` on this machine lends some of the files of a job.
+    pub(in crate::daemon::http) fn has_lender(&self, command: &TaskSpec) -> bool {
+        let lenders = &self.streams.executor.launcher.job_files.lenders;
+        let files = command.files.iter().map(|files| files.manifest);
+        files.chain(command.shared_manifests()).any(|manifest| lenders.has(manifest))
+    }
+
     /// Refuses a job if its user has not sent its files. Those of a detached job must survive a
     /// loss of power, as its record does.
     pub(in crate::daemon::http) async fn check_files(

@@ -3,7 +3,7 @@
 
 use gpuvine::core::jobs::register::Register;
 use gpuvine::core::jobs::replicas::{self, HOLDERS, Replicas};
-use gpuvine::core::jobs::{self, JobRecord, JobState, Jobs};
+use gpuvine::core::jobs::{self, JobRecord, JobSpec, JobState, Jobs};
 use gpuvine::model::control;
 use gpuvine::model::grant::Grant;
 use gpuvine::model::id::{Attempt, Incarnation, Leadership, NodeId, OrderKey, Term};
@@ -34,10 +34,14 @@ pub(crate) enum Event {
     Answered(usize, TaskAnswer),
     /// The machine loses power and everything that is not on disk, and is started again.
     Crash,
+    /// The oldest change of its attached job is on disk.
+    Flush,
     /// The controller grants GPUs.
     Grant,
     /// It receives a packet.
     Hear(u32),
+    /// Its user hands the attached job over.
+    Last,
     /// It considers another node gone for a long time.
     Lose(usize),
     /// It considers that node there again.
@@ -95,6 +99,8 @@ pub(super) struct Member {
     /// What is on its disk: its register, and its own record as a home.
     disk: Option<Register>,
     record: Option<JobRecord>,
+    /// The changes of an attached job do not wait for the disk.
+    unflushed: Vec<JobRecord>,
     /// Registers that are not on disk yet, each with an answer that waits for it.
     storing: Vec<(Register, NodeId, Message)>,
     /// Its last question as a writer, and whether that is a write.
@@ -122,6 +128,7 @@ impl Member {
             is_submitted: false,
             disk: None,
             record: None,
+            unflushed: Vec::new(),
             storing: Vec::new(),
             asks: None,
             written: None,
@@ -149,6 +156,16 @@ impl Member {
     /// Whether its register is not on disk yet.
     pub(super) fn is_storing(&self) -> bool {
         !self.storing.is_empty()
+    }
+
+    pub(super) fn has_unflushed(&self) -> bool {
+        !self.unflushed.is_empty()
+    }
+
+    /// Whether its job is attached, and the `gpuvine run` of that job is still there.
+    pub(super) fn may_last(&self) -> bool {
+        let is_open = |record: &JobRecord| record.holders.is_empty() && !record.state.is_ended();
+        self.start == 1 && self.jobs.find(JOB).is_some_and(is_open)
     }
 
     pub(super) fn misses(&self, node: usize) -> bool {
@@ -193,7 +210,14 @@ impl Member {
         match event {
             Event::Answered(task, answer) => self.on_answered(task, answer, turn),
             Event::Crash => self.restart(turn),
+            Event::Flush => self.flush(turn),
             Event::Grant => self.on_granted(turn),
+            Event::Last => {
+                let holders = turn.keys.iter().take(HOLDERS).map(Key::id).collect();
+                self.change(turn, |jobs, now, out| {
+                    jobs.begin_lasting((JOB, holders, false), now, out)
+                })
+            }
             Event::Hear(packet) => match packets.get(packet) {
                 Packet::Record { from, message, .. } => {
                     let from = turn.keys[*from].id();
@@ -214,6 +238,10 @@ impl Member {
             Event::Submit => {
                 self.is_submitted = true;
                 self.follow(turn)?;
+                if turn.limits.lasts {
+                    let spec = JobSpec { detached: false, origin: None, ..spec(self.id) };
+                    return self.tell(jobs::Input::Submit(Box::new(spec), Vec::new()), turn);
+                }
                 let holders = turn.keys.iter().take(HOLDERS).map(Key::id).collect();
                 self.tell(jobs::Input::Submit(Box::new(spec(self.id)), holders), turn)
             }
@@ -279,10 +307,29 @@ impl Member {
         )
     }
 
-    /// Passes an input to the jobs, and performs their effects like `node/home.rs`.
+    fn flush(&mut self, turn: &mut Turn<'_>) -> Result<(), Violation> {
+        let record = self.unflushed.remove(0);
+        let (ended, awaits_holders) = (record.state.is_ended(), record.awaits_holders());
+        self.record = Some(record);
+        self.tell(jobs::Input::Stored { job: JOB, ended }, turn)?;
+        if awaits_holders {
+            self.change(turn, |jobs, now, out| jobs.finish_lasting(JOB, now, out))?;
+        }
+        Ok(())
+    }
+
     fn tell(&mut self, input: jobs::Input, turn: &mut Turn<'_>) -> Result<(), Violation> {
+        self.change(turn, |jobs, (now, at), out| jobs.handle(input, now, at, out))
+    }
+
+    /// Calls the jobs, and performs their effects like `node/home.rs`.
+    fn change(
+        &mut self,
+        turn: &mut Turn<'_>,
+        call: impl FnOnce(&mut Jobs, (Instant, WallTime), &mut Outbox<jobs::Effect>),
+    ) -> Result<(), Violation> {
         let mut out = Outbox::new();
-        self.jobs.handle(input, self.clock, WallTime(0), &mut out);
+        call(&mut self.jobs, (self.clock, WallTime(0)), &mut out);
         while let Some(effect) = out.pop() {
             match effect {
                 jobs::Effect::Control(control::Message::Request(request)) => {
@@ -393,12 +440,16 @@ impl Member {
             jobs::Effect::Forget(_) => self.record = None,
             jobs::Effect::Offer { grant, .. } => {
                 let task = number_of(grant.value().node);
-                if self.record.as_ref().and_then(place) != Some(task) {
+                if self.unflushed.last().or(self.record.as_ref()).and_then(place) != Some(task) {
                     return broken("decided_before_offered", format!("task {task} is not stored"));
                 }
                 turn.packets.push(Packet::Ask { home, start, task, offers: true });
             }
+            jobs::Effect::Store(record) if record.spec.origin.is_none() => {
+                self.unflushed.push(*record);
+            }
             jobs::Effect::Store(record) => {
+                self.unflushed.clear();
                 self.rely(decided, turn);
                 let (job, ended) = (record.spec.id, record.state.is_ended());
                 self.record = Some(*record);
@@ -469,7 +520,11 @@ impl Member {
         *self = Self { start: self.start + 1, is_submitted, ..Self::new(self.number, turn) };
         self.replicas = Replicas::new(self.id, Incarnation(self.start));
         self.disk = disk;
-        self.record = record;
+        let is_outdated = turn.limits.lasts && turn.sabotage != Some(Sabotage::TrustOldRecord);
+        self.record = record.map(|record| JobRecord {
+            outdated: is_outdated && !record.state.is_ended(),
+            ..record
+        });
         if let Some(register) = self.disk.clone() {
             self.replicate(replicas::Input::Recall(JOB, Box::new(register)), turn)?;
         }

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::exhaustive::checker::search;
-use crate::exhaustive::models::{CONTESTED, RECORDS};
+use crate::exhaustive::models::{CONTESTED, LASTING, RECORDS};
 
 /// Small enough for a debug build.
 const SMALL: Limits = Limits { numbers: 5, ..CONTESTED };
@@ -63,4 +63,10 @@ fn two_attempts_at_once_and_a_second_run_are_seen() {
 #[test]
 fn an_offer_before_its_record_is_seen() {
     caught(Sabotage::OfferFirst, Limits { grants: 1, ..SMALL }, "decided_before_offered");
+}
+
+#[test]
+fn a_lasting_job_runs_once_whenever_its_home_loses_power() {
+    holds(LASTING);
+    caught(Sabotage::TrustOldRecord, LASTING, "one_attempt_at_a_time");
 }

@@ -1,5 +1,5 @@
 //! Rule 5 of the design: a job whose record was synced is known after every restart, until its home
-//! deletes it. A detached one is not given up because of a restart.
+//! deletes it. One with holders is not given up because of a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ impl Invariant for Rule {
     fn see(&mut self, fact: &Fact<'_>) -> Result<(), String> {
         match fact {
             Fact::Synced { record, .. }
-                if record.spec.detached
+                if (record.spec.detached || record.spec.origin.is_some() && !record.outdated)
                     && record.copy_of.is_none()
                     && record.spec.array.is_none()
                     && matches!(

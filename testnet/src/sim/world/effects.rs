@@ -8,6 +8,7 @@ use gpuvine::core::mesh::message::Message;
 use gpuvine::core::node::{Effect, Input};
 use gpuvine::core::service;
 use gpuvine::model::control::{self, ResourceRequest};
+use gpuvine::model::following;
 use gpuvine::model::id::{JobId, NodeId, OrderKey, Term};
 use gpuvine::model::machine_need::MachineNeed;
 use gpuvine::model::mandate::Submitter;
@@ -105,6 +106,10 @@ impl World {
         };
         match &mut message {
             Message::Control(control::Message::Request(request)) => spoil(request),
+            Message::Control(control::Message::Following {
+                message: following::Message::Ask { wishes, .. },
+                ..
+            }) if self.sabotage == Some(Sabotage::DropWishes) => wishes.clear(),
             Message::Control(control::Message::Present { requests, .. }) => {
                 requests.iter_mut().for_each(spoil);
             }
@@ -216,6 +221,7 @@ impl World {
 
     fn on_job_changed(&mut self, machine: usize, job: JobId) {
         self.note_rejection(machine, job);
+        self.end_input_if_detached(machine, job);
         self.send_notification(machine, job);
         self.tell_scalers(machine, service::Input::JobChanged(job));
         let node = self.machines[machine].node.as_ref();
@@ -287,6 +293,9 @@ impl World {
                     self.checks.see(&Fact::Synced { machine, record: &record });
                     let (job, ended) = (record.spec.id, record.state.is_ended());
                     self.input(machine, Input::Job(jobs::Input::Stored { job, ended }));
+                    if record.awaits_holders() {
+                        self.finish_lasting(machine, job);
+                    }
                 }
                 Write::Forget(job) => self.checks.see(&Fact::Forgotten { machine, job }),
                 Write::Term(term) => self.input(machine, Input::TermStored(term)),

@@ -69,6 +69,10 @@ impl World {
 
     fn strike(&mut self, fault: Fault) {
         let machine = self.victim();
+        self.strike_machine(fault, machine);
+    }
+
+    pub(super) fn strike_machine(&mut self, fault: Fault, machine: usize) {
         if self.sabotage == Some(Sabotage::Amnesia) {
             self.forget_all(machine);
         }

@@ -6,8 +6,8 @@
 
 use std::collections::VecDeque;
 
-use gpuvine::core::jobs::Input as Job;
 use gpuvine::core::jobs::stream::{First, Piece};
+use gpuvine::core::jobs::{Input as Job, JobRecord};
 use gpuvine::core::node::Input;
 use gpuvine::model::gang::Rendezvous;
 use gpuvine::model::id::{JobId, NodeId};
@@ -57,8 +57,10 @@ impl World {
 
     /// The home's end of a job's streams. A user who was attached to an earlier start of the daemon
     /// is gone.
-    fn home(&mut self, machine: usize, job: JobId) -> &mut Home {
-        self.machines[machine].memory.homes.entry(job).or_insert_with(|| Home::new(None))
+    pub(super) fn home(&mut self, machine: usize, job: JobId) -> &mut Home {
+        let stays_open = self.record(machine, job).is_some_and(JobRecord::is_lasting);
+        let homes = &mut self.machines[machine].memory.homes;
+        homes.entry(job).or_insert_with(|| Home { stays_open, ..Home::new(None) })
     }
 
     /// Starts to open the streams that waited for a link to this node.
@@ -142,7 +144,7 @@ impl World {
     }
 
     /// Sends what the home's end has to send, and removes the home once it is over.
-    fn flush_home(&mut self, machine: usize, job: JobId) {
+    pub(super) fn flush_home(&mut self, machine: usize, job: JobId) {
         loop {
             let Some(home) = self.machines[machine].memory.homes.get_mut(&job) else { return };
             while home.end.input.wants_more() {
@@ -151,6 +153,8 @@ impl World {
                 home.to_type.start += len;
                 if len > 0 {
                     home.end.input.push(&content(job, None, typed, len));
+                } else if home.stays_open {
+                    break;
                 } else {
                     home.end.input.end();
                 }
@@ -263,7 +267,14 @@ impl World {
 
     /// The job has got another home, or this one again.
     pub(super) fn close_homes(&mut self, machine: usize, job: JobId) {
-        let home = self.machines[machine].memory.homes.remove(&job);
+        let mut home = self.machines[machine].memory.homes.remove(&job);
+        if self.sabotage == Some(Sabotage::SkipUnread)
+            && let Some(task) = self.record(machine, job).map(JobRecord::task)
+            && let Some(Piece::Data(output, bytes)) =
+                home.as_mut().and_then(|it| it.end.take_piece())
+        {
+            self.note_shown(task, output, bytes.len() as u64);
+        }
         if let Some(stream) = home.and_then(|home| home.stream) {
             self.packet(stream, Packet::Closed);
             self.close_home(stream);
@@ -345,9 +356,10 @@ impl World {
     fn on_read(&mut self, machine: usize, task: TaskId) {
         let Some(home) = self.machines[machine].memory.homes.get_mut(&task.job) else { return };
         let stream = home.stream;
-        while let Some(piece) = home.end.take_piece() {
+        for piece in std::iter::from_fn(|| home.end.take_piece()).collect::<Vec<_>>() {
             match piece {
                 Piece::Data(output, bytes) => {
+                    self.note_shown(task, output, bytes.len() as u64);
                     self.checks.see(&Fact::Read { task, output: Some(output), bytes: &bytes });
                 }
                 Piece::Start(_) => {}

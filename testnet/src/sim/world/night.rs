@@ -116,7 +116,7 @@ impl World {
         self.run(wait);
     }
 
-    fn record(&self, machine: usize, job: JobId) -> Option<&JobRecord> {
+    pub(super) fn record(&self, machine: usize, job: JobId) -> Option<&JobRecord> {
         self.machines[machine].node.as_ref()?.jobs().find(job)
     }
 

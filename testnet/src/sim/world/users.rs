@@ -225,7 +225,7 @@ impl World {
         let avoids_temporary = self.options.faults.has(Fault::Temporary)
             && need.node.is_none()
             && job.bits() >> 44 & 3 == 1;
-        let temper = Temper { avoids_temporary, ..temper };
+        let temper = self.with_window(machine, job, Temper { avoids_temporary, ..temper });
         let spec = self.spec(machine, job, need, temper);
         let here = &mut self.machines[machine];
         let has_room = |node: &&Node| node.jobs().has_room_for(&spec.owner);
@@ -244,6 +244,9 @@ impl World {
         self.tempers.insert(job, temper);
         self.submitters.insert(job, machine);
         self.note_open_machines(job, &spec.need, temper);
+        if temper.lasts {
+            self.open_window(machine, job, temper);
+        }
         self.input(machine, Input::Job(jobs::Input::Submit(Box::new(spec), holders)));
     }
 
@@ -264,8 +267,11 @@ impl World {
         let packages = temper.software.map(|_| b"uv.lock".to_vec().into());
         let task = TaskSpec { time_limit, contact_limit, packages, ..TaskSpec::default() }
             .with_grace(temper.grace_secs);
-        let has_task =
-            detached || time_limit.is_some() || contact_limit.is_some() || task.packages.is_some();
+        let has_holders = detached || temper.lasts;
+        let has_task = has_holders
+            || time_limit.is_some()
+            || contact_limit.is_some()
+            || task.packages.is_some();
 
         let mut command_line = self.service.command_line(job);
         let avoids_temporary =
@@ -292,7 +298,7 @@ impl World {
             submitted: self.wall(),
             detached,
             origin: detached.then_some(self.machines[machine].id),
-            secret: if detached { job.bits() } else { 0 },
+            secret: if has_holders { job.bits() } else { 0 },
             start: StartOptions { begin, after, retries, held },
             array: (temper.elements > 0)
                 .then(|| Array { indexes: Indexes::first(temper.elements), at_once }),
@@ -315,7 +321,12 @@ impl World {
         // A job may still be held, because an old disk has lost its release.
         let can_end = self.latest_job(machine).is_none_or(|awaited| !self.is_stranded(awaited));
         let after = (self.rng.random_bool(0.2) && can_end).then_some(ExpectedEnd::Any);
-        let temper = Temper { detached: true, after, ..self.draw_temper() };
+        let lasts = self.options.faults.has(Fault::HandOver) && self.rng.random_bool(0.5);
+        let mut temper = Temper { detached: !lasts, lasts, after, ..self.draw_temper() };
+        if lasts {
+            // Nobody types at night.
+            temper.input = 0;
+        }
         // Several tasks without GPUs may need more nodes than there are servers.
         // Without GPUs, a job may also fit only a laptop.
         let (need, temper) = match need.gpus {
