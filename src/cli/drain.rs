@@ -1,12 +1,14 @@
 //! `gpuvine drain` and `gpuvine undrain`
 
+use tokio::time::sleep;
+
 use super::exit::{Exit, Failure};
 use super::output::Printer;
 use crate::api::admin::Drained;
 use crate::api::client::Client;
-use crate::api::disk::{DiskKind, DiskQuery};
+use crate::api::disk::{DiskItem, DiskKind, DiskQuery};
 use crate::api::{Code, Drain, NodeStatus, NodeView, messages};
-use crate::client::progress::Notice;
+use crate::client::progress::{Notice, TRY_AGAIN};
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -19,7 +21,7 @@ pub(crate) struct Args {
     /// The reason, which other users see
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// Wait until no job runs there
+    /// Wait until no job runs there, and no waiting job needs its files
     #[arg(long)]
     wait: bool,
 }
@@ -38,6 +40,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     name_jobs(&node, client, printer).await;
     if wait {
         node = until_empty(node, client, printer).await?;
+        until_copied(&node, client, printer).await?;
     }
     name_only_copies(&node, client, printer).await;
     show(&node, printer)
@@ -82,28 +85,63 @@ async fn until_empty(
     Ok(node)
 }
 
+/// Waits without a limit until other servers have the results that waiting jobs need of a node.
+async fn until_copied(node: &NodeView, client: &Client, printer: &Printer) -> Result<(), Failure> {
+    let mut notice = Notice::new(printer, false);
+    let takes_them = |it: &NodeView| it.state == NodeStatus::Serving && it.always_on == Some(true);
+    loop {
+        let nodes = client.nodes().await?;
+        if nodes.iter().any(|it| it.id == node.id && takes_them(it))
+            || !nodes.iter().any(takes_them)
+        {
+            return Ok(());
+        }
+        let items = items_of(node, client).await.unwrap_or_default();
+        let Some(jobs) = jobs_among(&items, is_needed_result) else { return Ok(()) };
+        let what = || format!("waiting for a copy of what other jobs need: the results of {jobs}");
+        notice.during(what, sleep(TRY_AGAIN)).await;
+    }
+}
+
+/// `None` if the node does not answer.
+async fn items_of(node: &NodeView, client: &Client) -> Option<Vec<DiskItem>> {
+    let query = DiskQuery { node: Some(node.id.clone()), ..DiskQuery::default() };
+    Some(client.disks(&query).await.ok()?.nodes.pop()?.items)
+}
+
+/// A shared path has not ended. It stays on its node until its jobs have.
+const fn is_needed_result(item: &DiskItem) -> bool {
+    item.is_needed && item.ended.is_some()
+}
+
+fn jobs_among(items: &[DiskItem], is_meant: impl Fn(&DiskItem) -> bool) -> Option<String> {
+    let meant = items.iter().filter(|item| is_meant(item));
+    let names: Vec<_> =
+        meant.map(|job| format!("{} ({}) of {}", job.id, job.name, job.owner)).collect();
+    (!names.is_empty()).then(|| messages::list(names))
+}
+
 /// Names the results that would be lost with a node.
 pub(super) async fn name_only_copies(node: &NodeView, client: &Client, printer: &Printer) {
-    let query = DiskQuery { node: Some(node.id.clone()), ..DiskQuery::default() };
-    let disks = client.disks(&query).await.unwrap_or_default();
-    if disks.nodes.is_empty() && node.state.is_alive() {
+    let items = items_of(node, client).await;
+    if items.is_none() && node.state.is_alive() {
         printer.message(&format!(
             "{} does not say which results it has: try `gpuvine disk`",
             node.name
         ));
     }
 
-    let items: Vec<_> = disks.nodes.into_iter().flat_map(|disk| disk.items).collect();
+    let items = items.unwrap_or_default();
+    if let Some(jobs) = jobs_among(&items, |item| item.is_needed && item.kind != DiskKind::Running)
+    {
+        printer.message(&format!("unended jobs need files that only {} has: {jobs}", node.name));
+    }
     for (kind, what, fetch) in [
         (DiskKind::Undelivered, "results", "gpuvine pull JOB"),
         (DiskKind::Unnamed, "files without --out", "gpuvine pull JOB --all"),
         (DiskKind::Unread, "unread output", "gpuvine logs JOB"),
     ] {
-        let only_there = items.iter().filter(|item| item.kind == kind);
-        let names: Vec<_> =
-            only_there.map(|job| format!("{} ({}) of {}", job.id, job.name, job.owner)).collect();
-        if !names.is_empty() {
-            let jobs = messages::list(names);
+        if let Some(jobs) = jobs_among(&items, |item| item.kind == kind) {
             printer.message(&format!(
                 "only {} has the {what} of {jobs}; to keep them: {fetch}",
                 node.name

@@ -23,7 +23,7 @@ use super::invite::user;
 use super::output::Printer;
 use super::ticket::Join;
 use super::{leave, up};
-use crate::api::client::Client;
+use crate::api::client::{Client, ClientError};
 use crate::api::{Code, NodeStatus, NodeView};
 use crate::auth::Ticket;
 use crate::client::progress::{Notice, TRY_AGAIN};
@@ -227,7 +227,10 @@ fn paths(globals: &Globals, manager: Manager) -> Result<Paths, Failure> {
 /// The daemon at the first of these sockets that has one, and its process id.
 async fn running(sockets: &[PathBuf]) -> Option<(Client, Option<i32>)> {
     for client in sockets.iter().map(Client::new) {
-        if let Ok(process) = client.process().await {
+        // The socket of a daemon that was just killed still takes connections.
+        if let Ok(process) = client.process().await
+            && matches!(client.status().await, Ok(_) | Err(ClientError::Api(_)))
+        {
             return Some((client, process.pid));
         }
     }

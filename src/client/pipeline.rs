@@ -22,7 +22,7 @@ use super::project::upload::Upload;
 use super::start_files::{Others, Wish};
 use crate::api::client::Client;
 use crate::api::{
-    Code, ExpectedEnd, JobView, NodeStatus, NodeView, Results, Submit, SubmitAfter, messages,
+    ExpectedEnd, JobView, NodeStatus, NodeView, Results, Submit, SubmitAfter, messages,
 };
 use crate::clock;
 use crate::model::files::Manifest;
@@ -240,7 +240,14 @@ impl Planner<'_> {
             Ok(lock) => lock,
             Err(error) => return self.do_without(&wishes, &error.to_string()),
         };
-        let open = self.joinable()?;
+        // A laptop that has just woken up may not have seen the node that its user has named.
+        let nodes = client.members().await?;
+        let find = |id: String| nodes.iter().find(|node| node.id == id);
+        let is_lost = |shared: &SharedPath| {
+            find(shared.node.to_string()).is_some_and(|node| node.state == NodeStatus::Expelled)
+        };
+        let (lost, open): (Vec<_>, Vec<_>) =
+            self.joinable()?.into_iter().partition(|record| is_lost(&record.shared));
         let joined = |wish: &Wish| {
             let writers = self.others.stages.writers(&self.others.after, &wish.path);
             open.iter().find(|it| it.shared.path == wish.path && writers.is_subset(&it.after))
@@ -256,20 +263,11 @@ impl Planner<'_> {
         let mut notice = Notice::new(progress, quiet);
         let fitting = notice.during(what, fitting_nodes(submit, self.upload)).await?;
         let used = joined.iter().flatten().map(|it| it.shared.node.to_string());
-        // A laptop that has just woken up may not have seen the node that its user has named.
-        let nodes = client.members().await?;
         let is_named = |it: &&NodeView| {
             submit.node.as_ref().is_some_and(|name| [&it.name, &it.id].contains(&name))
         };
         let mut named = nodes.iter().filter(is_named);
         let named = named.next().filter(|_| named.next().is_none());
-        let find = |id: String| nodes.iter().find(|node| node.id == id);
-        for Record { shared, .. } in joined.iter().flatten() {
-            if find(shared.node.to_string()).is_some_and(|node| node.state == NodeStatus::Expelled)
-            {
-                return Err(expelled(shared));
-            }
-        }
         let may_fit = |it: &&NodeView| {
             fitting.contains(&it.id) || !it.state.is_alive() && submit.node.is_none()
         };
@@ -280,14 +278,19 @@ impl Planner<'_> {
         };
         let stays = |it: &&Record| it.shared.node.to_string() == node.id;
         let kept = || joined.iter().flatten().copied().filter(stays);
-        self.upload.start.check_continues(|present| kept().any(|it| it.shared == *present))?;
+        let continues = |path: &SharedPath| is_lost(path) || kept().any(|it| it.shared == *path);
+        self.upload.start.check_continues(continues)?;
         submit.node = Some(node.id.clone());
         let jobs = client.jobs(false).await?;
         let mut all = Vec::new();
         for (wish, joined) in wishes.iter().zip(joined) {
             let record = match joined.filter(stays) {
                 Some(record) => record.clone(),
-                None => self.found(wish, (node, &open, &jobs), files)?,
+                None => {
+                    let lost = lost.iter().find(|record| record.shared.path == wish.path);
+                    lost.inspect(|record| progress.message(&expelled(&record.shared)));
+                    self.found(wish, (node, &open, &jobs), files)?
+                }
             };
             self.join(&record, submit, (&jobs, files.1))?;
             all.push(record.shared);
@@ -418,13 +421,9 @@ async fn fitting_nodes(submit: &Submit, upload: Upload<'_>) -> Result<Vec<String
     }
 }
 
-fn expelled(shared: &SharedPath) -> Error {
-    let node = printable(&shared.node_name);
-    let message = format!("your jobs share {} on {node}, which was expelled", paths::shown(shared));
-    Error::from(Code::Rejected.error(message)).hint(
-        "to start from your copy, end those jobs with `gpuvine services stop` or `gpuvine cancel` \
-         first",
-    )
+fn expelled(shared: &SharedPath) -> String {
+    let (path, node) = (paths::shown(shared), printable(&shared.node_name));
+    format!("the job starts from your copy of {path}: {node}, which had it, was expelled")
 }
 
 /// Why no job of a project can get anything from others.

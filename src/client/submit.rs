@@ -424,7 +424,8 @@ fn new_files_of(submit: &mut Submit, project: &Project) -> Option<Results> {
     Some(Results::of_new_files(project.root.clone(), folder))
 }
 
-/// Replaces the names of the jobs that have to end first by their ids.
+/// Replaces the names of the jobs that have to end first by their ids. If one of them keeps its
+/// files from temporary nodes, so does the job that gets its results.
 async fn find_awaited(submit: &mut Submit, client: &Client) -> Result<Vec<(JobView, bool)>, Error> {
     let mut jobs = Vec::new();
     for after in &mut submit.after {
@@ -439,6 +440,7 @@ async fn find_awaited(submit: &mut Submit, client: &Client) -> Result<Vec<(JobVi
             return Err(Code::Rejected.error(format!("--after: {left}")).into());
         }
         after.job.clone_from(&job.id);
+        submit.details.requirements.avoids_temporary |= job.details.requirements.avoids_temporary;
         jobs.push((job, home.is_of_other_home()));
     }
     Ok(jobs)

@@ -16,6 +16,7 @@ use super::incoming::{Incoming, Target};
 use super::private_folders::PrivateFolders;
 use super::selection::Selection;
 use super::store::{Folders, Store};
+use super::with_results;
 use crate::fs::below::open_file_below;
 use crate::fs::space::Space;
 use crate::model::files::{ENTRIES_MAX, Entry, FileHash, Manifest, ManifestError};
@@ -36,6 +37,37 @@ pub(crate) struct Inherited {
     direct: HashMap<FileHash, (PathBuf, ByteBuf)>,
     /// The store keeps their contents.
     stored: Vec<Arc<Manifest>>,
+}
+
+impl Store {
+    /// Stores what a job with the `given` files inherits, for [`Merge::for_store`]. Returns when it
+    /// is on the disk.
+    pub(crate) async fn add_inherited(
+        &self,
+        inherited: &Inherited,
+        given: &Manifest,
+    ) -> io::Result<FileHash> {
+        let changes = &inherited.changes;
+        let entries = with_results(given, changes).with_folders(changes.entries.iter());
+        let whole = Manifest { entries, ..changes.clone() };
+        whole.check().map_err(io::Error::other)?;
+        let bytes = inherited.private_folders.encode(&whole);
+        self.add_saved(bytes, whole).await
+    }
+
+    /// The reverse, for a manifest whose contents are here.
+    pub(crate) async fn inherited(
+        &self,
+        hash: FileHash,
+        whole: Arc<Manifest>,
+    ) -> io::Result<Inherited> {
+        Ok(Inherited {
+            changes: Manifest::clone(&whole),
+            private_folders: self.private_folders(hash).await?,
+            direct: HashMap::new(),
+            stored: vec![whole],
+        })
+    }
 }
 
 impl Inherited {
@@ -65,9 +97,15 @@ pub(crate) struct Merge {
     inherited: Inherited,
     /// The bytes of the present source that have not arrived.
     pub(crate) left: watch::Sender<u64>,
+    is_for_store: bool,
 }
 
 impl Merge {
+    /// One that puts all contents into the store, also those of this node's own tasks.
+    pub(crate) fn for_store() -> Self {
+        Self { is_for_store: true, ..Self::default() }
+    }
+
     /// Adds the results of a source, and returns the contents that are needed of them. `gives_way`
     /// says whether the results of another source replace them.
     pub(crate) fn add(
@@ -136,7 +174,7 @@ impl Merge {
         store: &Store,
         ends: &mut Ends,
     ) -> Result<(), FetchError> {
-        if let Some(task) = here.filter(|_| results.bytes() >= DIRECT_MIN) {
+        if let Some(task) = here.filter(|_| !self.is_for_store && results.bytes() >= DIRECT_MIN) {
             let folder = task.clone();
             let read = move || {
                 Ok(WorkFolder::open(folder, None)?.map(|it| Checksums::of(&it).of_files(&it)))

@@ -194,6 +194,11 @@ impl Store {
             }
         }
 
+        self.add_saved(bytes, whole).await
+    }
+
+    /// Stores a manifest whose contents are here. Returns when it is on the disk.
+    pub(super) async fn add_saved(&self, bytes: Vec<u8>, whole: Manifest) -> io::Result<FileHash> {
         let hash = super::hash(&bytes);
         if self.manifest(hash).await?.is_none() {
             self.add(hash, (bytes.into(), Arc::new(whole))).await;

@@ -394,6 +394,17 @@ impl EventLoop {
             Request::Moved(task) => {
                 self.with_core(|node, clocks, out| node.on_task_moved(task, clocks, out));
             }
+            Request::Note(job, note) => {
+                self.with_core(|node, clocks, out| node.note_files((job, note), clocks, out));
+            }
+            Request::CopiedInputs(task, from, reply) => {
+                _ = reply.send(self.files_of(
+                    task.job,
+                    Some(task),
+                    super::inbox::Which::Inputs,
+                    from,
+                ));
+            }
             Request::Starts { job, reply } => drop(reply.send(self.starts(job))),
             Request::KeeperOfEdits { job, reply } => _ = reply.send(self.keeper_of_edits(job)),
             Request::Carry { job, reply } => self.carry_now(job, reply),

@@ -8,6 +8,7 @@ pub(super) mod carrying;
 pub(super) mod deliveries;
 pub(super) mod edits;
 pub(super) mod followers;
+pub(super) mod inputs;
 pub(super) mod moving;
 pub(super) mod needed_results;
 pub(super) mod notifier;

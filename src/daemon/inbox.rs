@@ -32,6 +32,7 @@ use crate::model::replica::TaskHome;
 use crate::model::report::Report;
 use crate::model::request::Need;
 use crate::model::results::Carried;
+use crate::model::results::FilesNote;
 use crate::model::signed::Signed;
 use crate::model::task::{SharedSpec, TaskId, TaskSpec};
 use crate::runtime::ForeignProcess;
@@ -49,8 +50,8 @@ pub(crate) enum Request {
     CudaMax(Option<u8>),
     /// Where the results of a job are, if this node has the record of its end.
     Locate(JobId, oneshot::Sender<Option<Whereabouts>>),
-    /// This home's unended jobs that have a plan, with their tasks.
-    Planned(oneshot::Sender<Vec<(JobId, SharedSpec)>>),
+    /// This home's unended jobs that have a plan.
+    Planned(oneshot::Sender<Vec<Planned>>),
     /// A process that already uses GPUs of this node becomes a job.
     Adopt {
         adoption: Box<Adoption>,
@@ -65,6 +66,9 @@ pub(crate) enum Request {
     NotCarried(TaskId),
     /// This node has the output and the files of a task that has ended on a temporary node.
     Moved(TaskId),
+    Note(JobId, FilesNote),
+    /// The copy of a task's inputs, if that node runs the task.
+    CopiedInputs(TaskId, NodeId, oneshot::Sender<Option<FileHash>>),
     /// What the next attempt of a job starts with. `None` unless that can be changed at present.
     Starts {
         job: JobId,
@@ -217,6 +221,18 @@ pub(crate) enum Lasting {
     Input { job: JobId, from: u64, input: UserInput },
 }
 
+/// A job that gets files from other jobs, or shares a path with them.
+#[derive(Clone, Debug)]
+pub(crate) struct Planned {
+    pub(crate) task: TaskId,
+    pub(crate) command: SharedSpec,
+    /// Whether it may yet start, and this home has no copy of what it gets then.
+    pub(crate) needs_sources: bool,
+    /// Whether a job that it waits for has not ended.
+    pub(crate) is_blocked: bool,
+    pub(crate) holders: Vec<NodeId>,
+}
+
 /// What decides whether a new job still needs this machine.
 #[derive(Debug, Default)]
 pub(crate) struct Safety {
@@ -254,6 +270,8 @@ pub(crate) enum Which {
     Carried,
     /// The results that the home had got before those.
     CarriedBefore,
+    /// The home's copy of what it gets from other jobs.
+    Inputs,
     /// The data with this manifest.
     Data(FileHash),
 }

@@ -267,6 +267,7 @@ pub(super) fn add_private(job: &JobSnapshot, view: &mut JobView) {
     view.command = command(job);
     if let Some(line) = &job.command_line {
         (*view.details).clone_from(&line.details);
+        view.details.copied_inputs = None;
     }
 }
 

@@ -147,6 +147,12 @@ pub struct Details {
     /// of them, and have what gpuvine has inferred. `None` if they are not known.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) file_options: Option<Vec<String>>,
+    /// The manifest of its home's copy of what it gets from other jobs. No view has this.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) copied_inputs: Option<super::files::FileHash>,
+    /// Whether files that `--out` does not name have stayed on a temporary node.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) has_lost_unnamed: bool,
     /// Whether only its `gpuvine run` had some of its files when it got holders.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) lends_files: bool,
@@ -301,6 +307,7 @@ impl Details {
         self.unfit = None;
         self.running = None;
         self.shares_task = false;
+        (self.copied_inputs, self.has_lost_unnamed) = (None, false);
         (self.lends_files, self.lasts, self.is_to_detach) = (false, false, false);
         let is_too_long = |options: &mut Vec<String>| {
             options.iter().map(|option| option.len() + 1).sum::<usize>() > BYTES_MAX

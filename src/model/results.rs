@@ -78,6 +78,14 @@ pub struct Carried {
     pub before: Option<FileHash>,
 }
 
+/// What a home has learned about the files of a job. It goes into the job's details.
+#[cfg(feature = "daemon")]
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum FilesNote {
+    CopiedInputs(FileHash),
+    LostUnnamed,
+}
+
 /// Which files of a job its user wants, and where they go.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Results {

@@ -57,6 +57,12 @@ async fn describe(
     if !job.state.is_ended() || job.node.is_none() && job.array.is_none() {
         return None;
     }
+    if job.details.has_lost_unnamed {
+        progress.message(
+            "files that --out did not name are lost: the job's temporary node has left before \
+             they were copied, or no server had room for them",
+        );
+    }
     let account = account_of(&job.id);
     let is_index_lost = account.is_none() && Submission::read(&job.id).is_some();
     if is_index_lost && job.details.infers_results && Arrival::of(&job, None) == Arrival::Ended {

@@ -242,6 +242,7 @@ impl PrepareError {
 struct PrepareOptions {
     hub_models: Vec<HubModel>,
     only_downloads: bool,
+    only_prepares: bool,
     has_other_architectures: bool,
     /// The private folder of the task, if every Python of the task has to be adapted.
     adapts_python_in: Option<OsString>,
@@ -313,8 +314,8 @@ fn node() -> String {
 /// What to start in the place of the task's command, and how to hear of that. `None` if nothing has
 /// to be prepared. Runs as the task's user.
 pub(super) fn command(start: &Start) -> Result<Option<(Command, Beginning)>, Refusal> {
-    let TaskOptions { hub_models, only_downloads, has_other_architectures, adapts_python, .. } =
-        start.command.options();
+    let options = start.command.options();
+    let TaskOptions { hub_models, only_downloads, only_prepares, adapts_python, .. } = options;
     let work = Path::new(os(&start.folder)).join(WORK);
     let adapts_python_in = adapts_python.then(|| work.clone().into());
 
@@ -333,8 +334,13 @@ pub(super) fn command(start: &Start) -> Result<Option<(Command, Beginning)>, Ref
     let mut beginning = Beginning::new().map_err(node_failure)?;
     let mut command = own_program(PREPARE).map_err(node_failure)?;
     command.arg(beginning.argument()).arg(cache);
-    let orders =
-        PrepareOptions { hub_models, only_downloads, has_other_architectures, adapts_python_in };
+    let orders = PrepareOptions {
+        hub_models,
+        only_downloads,
+        only_prepares,
+        has_other_architectures: options.has_other_architectures,
+        adapts_python_in,
+    };
     command.arg(serde_json::to_string(&orders).map_err(node_failure)?);
     match (&start.command.image, &start.command.packages) {
         (Some(image), _) => {
@@ -387,6 +393,7 @@ pub fn prepare_main(arguments: &[OsString]) -> ExitCode {
         _ => packages::install(tool, cache, Path::new(what), line).map(in_place),
     };
     match prepared {
+        Ok(_) if orders.only_prepares => ExitCode::SUCCESS,
         Ok((mut command, _place)) => {
             // An image may have chosen a folder.
             if command.get_envs().all(|(name, _)| name != KERNEL_CACHE) {
@@ -402,6 +409,7 @@ pub fn prepare_main(arguments: &[OsString]) -> ExitCode {
                 // A script that creates its environment must not fail at the one that stands in.
                 command.env("UV_VENV_CLEAR", "1");
             }
+            beginning::announce(&pipe);
             // Returns only if that fails.
             let error = command.exec();
             let (code, what) = not_started(&error).unwrap_or((FAILED, "cannot be started"));

@@ -251,7 +251,8 @@ impl<'a> Supervisor<'a> {
                 self.terminated_at = Some(clock::now());
             }
             if let Some(outcome) = self.running.gone() {
-                return Ok(self.unless_shut_down(self.unless_out_of_memory(outcome), signals));
+                let outcome = self.unless_shut_down(self.unless_out_of_memory(outcome), signals);
+                return Ok(self.unless_unprepared(outcome));
             }
             self.on_time(clock::now());
             for output in &mut self.outputs {

@@ -57,6 +57,7 @@ mod laptops;
 mod limits;
 mod logging;
 mod logs;
+mod machines;
 mod manual;
 mod metrics;
 mod nat;

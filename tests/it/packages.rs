@@ -53,6 +53,49 @@ fn project(mesh: &Mesh, files: &[(&str, &str)]) -> Option<PathBuf> {
     Some(root)
 }
 
+/// Gives a project a package whose build runs these statements of Python on the node with this
+/// name. Returns false if something is missing on this machine.
+pub(crate) fn add_slow_build(project: &Path, (node, statements): (&str, &str)) -> bool {
+    if !["uv", "python3"].into_iter().all(on_all_nodes) {
+        skipped("a test of Python packages: it needs uv and python3 in /usr/local/bin or /usr/bin");
+        return false;
+    }
+    let backend = format!(
+        "{}\nimport time\nif os.environ['GPUVINE_NODE'] == '{node}':\n    {statements}\n",
+        builds::BACKEND
+    );
+    fs::create_dir_all(project.join("own/src")).unwrap();
+    for (path, text) in [
+        ("own/pyproject.toml", format!("{}{}", builds::PROJECT, builds::BUILD)),
+        ("own/backend.py", backend),
+        ("own/src/own.py", String::new()),
+        ("requirements.txt", "./own\n".into()),
+    ] {
+        fs::write(project.join(path), text).unwrap();
+    }
+    true
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn the_commands_of_several_nodes_begin_after_all_have_installed() {
+    let mesh = mesh(&[("alpha", "sim:1xT4-16G"), ("beta", "sim:1xT4-16G")]).await;
+    let root = crate::files::project(&mesh, "project", &[]);
+    let built = mesh.root().join("built");
+    fs::write(&built, "").unwrap();
+    crate::live::mesh::share_with_tasks(&built).unwrap();
+    let slow = format!("time.sleep(3); open({built:?}, 'w').write('beta has it\\n')");
+    if !add_slow_build(&root, ("beta", &slow)) {
+        return;
+    }
+
+    let line = ["-G1", "-N2", "--deps", "requirements.txt", "cat", built.to_str().unwrap()];
+    let (code, printed, told) = run(&mesh.nodes[0], &root, &line).await;
+
+    assert_eq!((code, printed.matches("beta has it").count()), (0, 2), "{printed}{told}");
+    mesh.stop().await.unwrap();
+}
+
 /// Runs a command in a project. Returns its exit code and outputs.
 async fn run(node: &Node, folder: &Path, line: &[&str]) -> (i32, String, String) {
     let has_gpus = line.iter().any(|word| word.starts_with("-G"));

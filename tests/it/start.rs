@@ -134,3 +134,17 @@ async fn two_nodes_with_one_name_are_told_how_to_rename_one() {
     assert!(code(&renamed) == 0 && !text(&renamed.stderr).contains("are called"), "{renamed:?}");
     assert!(text(&renamed.stdout).contains("\ngpu2 "), "{renamed:?}");
 }
+
+/// A process that is being killed keeps its socket for a moment, and answers nothing.
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_daemon_starts_at_once_after_it_was_killed() {
+    let Some(lan) = lan(1) else { return };
+    let alpha = Host::boot(&lan, 0, "alpha").await;
+    alpha.run_as("ada", "gpuvine start --new --gpus sim:1xT4-16G").await;
+
+    for _ in 0..30 {
+        let daemon = "$(grep -lx gpuvine /proc/[0-9]*/comm 2>/dev/null | cut -d/ -f3)";
+        alpha.run_as("ada", &format!("kill -9 {daemon}; exec gpuvine start")).await;
+    }
+}

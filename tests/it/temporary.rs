@@ -11,6 +11,7 @@ use crate::support::{Fifo, call, code, mesh_of_users, program, text};
 
 mod churn;
 mod leaving;
+mod moving;
 mod placement;
 mod results;
 mod retiring;

@@ -41,7 +41,8 @@ pub(crate) fn service_failure(service: &Service) -> Option<String> {
             let port = port(service);
             let path =
                 service.spec.ready.as_ref().map(|path| format!(" at {path}")).unwrap_or_default();
-            format!("was not ready on {port}{path} within its --start-timeout of {limit}")
+            let or = if service.is_proven() { ", or has stopped answering" } else { "" };
+            format!("was not ready on {port}{path} within its --start-timeout of {limit}{or}")
         }
         Cause::NotStarted(why) => {
             format!("could not start: {}", why.as_deref().unwrap_or("no node fits it"))

@@ -57,6 +57,11 @@ impl JobRecord {
         own.or_else(|| self.results_of_elements().next())
     }
 
+    /// The manifest of its home's copy of what an unended job gets from other jobs.
+    pub(crate) fn copied_inputs(&self) -> Option<FileHash> {
+        self.spec.details().copied_inputs.filter(|_| !self.state.is_ended())
+    }
+
     /// The manifests with which the elements of an array continue.
     pub(crate) fn results_of_elements(&self) -> impl Iterator<Item = FileHash> {
         self.progress.iter().flat_map(|it| it.resumed.values()).filter_map(|it| it.results)

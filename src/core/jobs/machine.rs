@@ -145,6 +145,8 @@ struct Entry {
     unfit: BTreeMap<NodeId, String>,
     /// For a batch: the nodes on which the elements of its array fail.
     avoided_by_array: AvoidedNodes,
+    /// Since when it waits for another node than those on which it has failed.
+    avoids_since: Option<Instant>,
     /// What its node has to do before the task can start.
     preparing: Option<String>,
     /// The grant of the running task, if something has to be installed for it.
@@ -403,6 +405,7 @@ impl Entry {
             excluded: Vec::new(),
             unfit: BTreeMap::new(),
             avoided_by_array: AvoidedNodes::default(),
+            avoids_since: None,
             preparing: None,
             installing: None,
             unreached: BTreeMap::new(),

@@ -51,6 +51,21 @@ impl Node {
         self.jobs.on_not_carried(task);
     }
 
+    /// See [`jobs::Jobs::note_files`].
+    #[cfg(feature = "daemon")]
+    pub(crate) fn note_files(
+        &mut self,
+        note: (JobId, crate::model::results::FilesNote),
+        (now, at): (Instant, WallTime),
+        out: &mut Outbox<Effect>,
+    ) {
+        self.take_turn(now, at, out, |this, turn| {
+            let mut effects = Outbox::new();
+            this.jobs.note_files(note, (now, at), &mut effects);
+            this.route_jobs(effects, turn);
+        });
+    }
+
     /// See [`jobs::Jobs::await_users`].
     #[cfg(feature = "daemon")]
     pub(crate) const fn await_users(&mut self, until: Instant) {

@@ -5,7 +5,7 @@
 
 use super::{Effect, Node, Turn};
 use crate::core::jobs::{Exclusion, JobRecord};
-use crate::core::scheduler::eligibility::JobTerms;
+use crate::core::scheduler::eligibility::{JobTerms, Obstacle};
 use crate::model::compat::features::{Feature, Features};
 use crate::model::control::Message;
 use crate::model::grant::{Grant, Refusal};
@@ -16,7 +16,7 @@ use crate::model::report::{Report, clip};
 use crate::model::task::AttemptId;
 use crate::model::terms::Notice;
 use crate::model::text::printable;
-use crate::model::time::{Instant, WallTime};
+use crate::model::time::{Duration, Instant, WallTime};
 
 /// Most failing nodes that the user of an array hears of.
 const NAMED_MAX: usize = 4;
@@ -100,7 +100,8 @@ impl Node {
         };
         let waits = |record: &&JobRecord| self.jobs.waits(attempt) && record.copy_of.is_none();
         let Some(record) = self.jobs.find(attempt.job).filter(waits) else { return false };
-        let found = grants.iter().find_map(|grant| self.mismatch_of(record, grant.value()));
+        let found =
+            grants.iter().find_map(|grant| self.mismatch_of(record, grant.value(), turn.at));
         let Some(Mismatch { requirements, exclusion, refusal }) = found else { return false };
 
         for grant in grants {
@@ -112,7 +113,7 @@ impl Node {
         true
     }
 
-    fn mismatch_of(&self, record: &JobRecord, grant: &Grant) -> Option<Mismatch> {
+    fn mismatch_of(&self, record: &JobRecord, grant: &Grant, at: WallTime) -> Option<Mismatch> {
         let report = self.directory.get(grant.node)?.report();
         // The controller may know a later start of the node, with another version.
         if grant.incarnation != report.incarnation {
@@ -125,7 +126,9 @@ impl Node {
         let requirements = record.spec.details().requirements.with(learned);
 
         let terms = JobTerms { requirements, ..self.job_terms(&record.spec) };
-        if let Some(obstacle) = terms.mismatch(report) {
+        let ends_sooner =
+            || Some(Obstacle::EndsSooner(report, self.cut_off_at(record, grant, at)?));
+        if let Some(obstacle) = terms.mismatch(report).or_else(ends_sooner) {
             let exclusion = exclusion(report, obstacle.to_string());
             return Some(Mismatch { requirements, exclusion, refusal: None });
         }
@@ -136,6 +139,16 @@ impl Node {
         let refusal = Refusal::Unusable { gpu: gpu.uuid.clone(), why: clip(&why) };
         let exclusion = Exclusion { is_partial: true, ..exclusion(report, why) };
         Some(Mismatch { requirements, exclusion, refusal: Some((grant.clone(), refusal)) })
+    }
+
+    /// The end of a temporary node, if a batch would probably be lost then.
+    fn cut_off_at(&self, record: &JobRecord, grant: &Grant, at: WallTime) -> Option<WallTime> {
+        let spec = &record.spec;
+        let goes_on = spec.leaves_lost_nodes() || spec.is_preemptible() || spec.service().is_some();
+        let expected = self.jobs.expected_time(spec.batch.as_ref().filter(|_| !goes_on)?);
+        let ends_at = self.directory.platforms().of(grant.node)?.stay?.ends_at?;
+        let left = Duration::from_millis(ends_at.0.saturating_sub(at.0));
+        (expected > left).then_some(ends_at)
     }
 
     fn restrict(

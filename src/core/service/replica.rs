@@ -23,6 +23,8 @@ pub(super) struct Replica {
     pub(super) gate: GateStatus,
     /// When it began to run, or last became ready or unready.
     pub(super) since: Instant,
+    /// Whether this home has seen it ready.
+    pub(super) was_ready: bool,
     started: Instant,
     answered: Instant,
     /// Whether it has to close, and when its gate has confirmed that.
@@ -65,6 +67,7 @@ impl Replica {
             runs_on: None,
             gate: GateStatus::default(),
             since: now,
+            was_ready: false,
             started: now,
             answered: now,
             is_closing: false,
@@ -109,6 +112,7 @@ impl Replica {
         if status.server.is_some() != self.gate.server.is_some() {
             self.since = now;
         }
+        self.was_ready |= status.server.is_some();
         self.is_closing |= status.is_closed;
         self.closed_at = self.closed_at.or(Some(now)).filter(|_| status.is_closed);
         self.gate = status;

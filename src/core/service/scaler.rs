@@ -24,6 +24,10 @@ const RESTART: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_min
 /// A replica that has been ready for so long ends such a row.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 
+/// A replica that was ready has so long to become ready again. Its launcher may have outlived its
+/// engine, and requests wait meanwhile.
+const READY_AGAIN_WITHIN: Duration = Duration::from_mins(1);
+
 /// A node refuses a replica while another one has its port or its data. For this long after one
 /// has ended, such refusals are outdated; and the least time between two new requests because of
 /// it.
@@ -174,7 +178,9 @@ impl Scaler {
                 {
                     service.failure = None;
                 }
-            } else if age.as_secs() >= service.spec.start_secs {
+            } else if age.as_secs() >= service.spec.start_secs
+                || replica.was_ready && age >= READY_AGAIN_WITHIN
+            {
                 replica.is_closing = true;
                 service.fail(replica.index, Cause::NotReady);
             }

@@ -7,18 +7,18 @@ use tokio::sync::oneshot;
 
 use super::EventLoop;
 use crate::content;
-use crate::core::jobs::{JobRecord, JobState};
+use crate::core::jobs::{Blocked, JobRecord, JobState};
 use crate::core::policy::{Action, Principal, Rights};
 use crate::daemon::files::ToStage;
 use crate::daemon::home::carrying::{Occasion, carry, carry_once};
-use crate::daemon::inbox::{Carrying, Starts, Which};
+use crate::daemon::inbox::{Carrying, Planned, Starts, Which};
 use crate::model::compat::features::Feature;
 use crate::model::files::FileHash;
 use crate::model::id::{JobId, NodeId};
 use crate::model::pipeline::Whereabouts;
 use crate::model::replica::Holders;
 use crate::model::request::WaitReason;
-use crate::model::task::{SharedSpec, TaskId};
+use crate::model::task::TaskId;
 use crate::spawn;
 use crate::wire::stream::split;
 
@@ -37,7 +37,8 @@ impl EventLoop {
             [files.manifest].into_iter().chain(files.carried).chain(files.data)
         });
         let of_elements = self.node.jobs().iter().flat_map(JobRecord::results_of_elements);
-        own.chain(of_elements).chain(held).collect()
+        let inputs = self.node.jobs().iter().filter_map(JobRecord::copied_inputs);
+        own.chain(of_elements).chain(inputs).chain(held).collect()
     }
 
     /// The manifest of a job, if this node may get its files: it runs this task of the job, or
@@ -63,11 +64,16 @@ impl EventLoop {
                     _ => return None,
                 };
                 let spec = record.spec.task.as_ref()?;
+                let jobs = self.node.jobs();
+                let inputs = || jobs.find(jobs.stored_with(job))?.copied_inputs();
                 let manifest = match which {
                     Which::Sent => spec.files.as_ref()?.manifest,
                     Which::Carried => spec.carried.as_ref()?.latest?,
                     Which::CarriedBefore => spec.carried.as_ref()?.before?,
-                    Which::Data(data) => spec.shared_manifests().find(|it| *it == data)?,
+                    Which::Inputs => inputs()?,
+                    Which::Data(data) => {
+                        spec.shared_manifests().chain(inputs()).find(|it| *it == data)?
+                    }
                 };
                 (manifest, vec![executor])
             }
@@ -78,7 +84,7 @@ impl EventLoop {
                     Which::Carried => files.carried?,
                     Which::Data(data) => files.data.iter().copied().find(|it| *it == data)?,
                     // Only the home has them.
-                    Which::CarriedBefore => return None,
+                    Which::CarriedBefore | Which::Inputs => return None,
                 };
                 (manifest, files.nodes)
             }
@@ -94,13 +100,25 @@ impl EventLoop {
         own.or_else(|| self.node.replicas().held_record(job)?.whereabouts())
     }
 
-    pub(super) fn planned(&self) -> Vec<(JobId, SharedSpec)> {
+    pub(super) fn planned(&self) -> Vec<Planned> {
         let is_meant = |record: &&JobRecord| {
             let is_own = record.copy_of.is_none() && self.node.replicas().is_home(record.spec.id);
             record.spec.details().pipeline.is_some() && !record.state.is_ended() && is_own
         };
         let meant = self.node.jobs().iter().filter(is_meant);
-        meant.filter_map(|it| Some((it.spec.id, it.spec.task.clone()?))).collect()
+        let planned = |record: &JobRecord| {
+            let spec = &record.spec;
+            let runs = matches!(record.state, JobState::Running { .. });
+            let may_start = !runs || spec.may_restart() || spec.array.is_some();
+            Some(Planned {
+                task: record.task(),
+                command: spec.task.clone()?,
+                needs_sources: may_start && record.copied_inputs().is_none(),
+                is_blocked: matches!(self.node.jobs().blocked(spec.id), Some(Blocked::After(_))),
+                holders: record.holders.all().collect(),
+            })
+        };
+        meant.filter_map(planned).collect()
     }
 
     /// The node that the controller keeps for a waiting job of this home, if it may run it.

@@ -1,5 +1,6 @@
 //! Gets the results of the jobs before a task, from the nodes on which those have run.
 
+mod copy;
 mod edited;
 mod lent;
 
@@ -81,6 +82,8 @@ struct Inheriting<'a> {
     notices: Vec<String>,
     /// Set if the job's data is older than the results that it has waited for.
     stale: Option<String>,
+    /// See [`Inputs::lacks_some`].
+    lacks_some: bool,
 }
 
 fn refuse(why: &str, elsewhere: bool) -> Refusal {
@@ -106,28 +109,12 @@ impl Executor {
             ));
         }
         let files = &self.launcher.job_files;
-        let planned = &plan.value().inputs;
         let collect = async {
-            let first = ToSource::ForTask(wanted.task);
-            let given = files
-                .manifest(first, sent.manifest, wanted.home, wanted.home_name, starting)
-                .await?;
-            let mesh = self.launcher.inbox.ask(Request::Snapshot).await;
-            let inheriting = Inheriting {
-                executor: self,
-                plan: &plan,
-                wanted,
-                starting,
-                given,
-                unedited: BTreeSet::new(),
-                mesh: mesh.ok_or(Refusal::NotServing)?,
-                ancestors: planned.ancestors(),
-                sources: Vec::new(),
-                merge: Merge::default(),
-                notices: Vec::new(),
-                stale: None,
-            };
-            inheriting.run().await
+            let inputs = Box::pin(self.inherit(&plan, wanted, starting, Merge::default())).await;
+            if inputs.as_ref().is_ok_and(|inputs| !inputs.lacks_some) {
+                return inputs;
+            }
+            Box::pin(self.copied_inputs(&plan, wanted, starting)).await.unwrap_or(inputs)
         };
         let key = content::hash(
             &[plan.bytes(), &sent.manifest.0, &wanted.job.bits().to_le_bytes()].concat(),
@@ -136,6 +123,35 @@ impl Executor {
             inputs = files.inputs_once(key, Box::pin(collect)) => inputs,
             () = starting.stopped() => Err(refuse("it was cancelled", false)),
         }
+    }
+
+    /// Gets the inputs of a job from the nodes that have written them.
+    async fn inherit(
+        &self,
+        plan: &Signed<Plan>,
+        wanted: &Wanted<'_>,
+        starting: &Starting,
+        merge: Merge,
+    ) -> Result<Inputs, Refusal> {
+        let Some(sent) = &wanted.command.files else { return Ok(Inputs::default()) };
+        let (files, first) = (&self.launcher.job_files, ToSource::ForTask(wanted.task));
+        let given = files.manifest(first, sent.manifest, wanted.home, wanted.home_name, starting);
+        let inheriting = Inheriting {
+            executor: self,
+            plan,
+            wanted,
+            starting,
+            given: given.await?,
+            unedited: BTreeSet::new(),
+            mesh: self.launcher.inbox.ask(Request::Snapshot).await.ok_or(Refusal::NotServing)?,
+            ancestors: plan.value().inputs.ancestors(),
+            sources: Vec::new(),
+            merge,
+            notices: Vec::new(),
+            stale: None,
+            lacks_some: false,
+        };
+        inheriting.run().await
     }
 
     /// Opens a stream for files to a node, which may be this one.
@@ -187,7 +203,9 @@ impl<'a> Inheriting<'a> {
                         false,
                     ));
                 }
-                Err(Missing::Away(why) | Missing::Gone(why) | Missing::None(why)) => {
+                Err(missing) => {
+                    self.lacks_some |= !matches!(missing, Missing::None(_));
+                    let (Missing::Away(why) | Missing::Gone(why) | Missing::None(why)) = missing;
                     self.notices.push(format!("starting without what {name} has written: {why}"));
                 }
             }
@@ -206,6 +224,7 @@ impl<'a> Inheriting<'a> {
             notices: self.notices,
             shared,
             backed_up,
+            lacks_some: self.lacks_some,
         })
     }
 

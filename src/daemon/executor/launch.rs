@@ -150,6 +150,7 @@ impl Launcher {
         let has_files = accepted.offer.command.files.is_some();
         let waited_ms = accepted.offer.waited_ms;
         let started = async {
+            Box::pin(self.install_before_others(&about.lease, &accepted, &starting)).await;
             about.roles =
                 self.assign_roles(task, &mut accepted).await.map_err(StartError::Refused)?;
             self.start((&about.lease, codec::encode(&about)), accepted, &starting).await

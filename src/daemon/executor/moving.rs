@@ -4,6 +4,7 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -31,7 +32,7 @@ const NO_ROOM: &str = "the files that --out did not name stayed on the job's tem
                        because they were too many or too large";
 
 /// The most bytes that such files may add to the results after a signal. The node may be killed at
-/// any moment then, and a task arrives either whole or not at all.
+/// any moment then, so larger ones follow when the results are safe.
 const UNNAMED_IN_A_HURRY: u64 = 100 << 20;
 
 /// The answer to [`MoveStep::Begin`].
@@ -82,12 +83,19 @@ impl Executor {
                 self.on_moved(&local).await;
                 return Ok(());
             }
-            MoveStep::Work(room) => {
-                let is_in_hurry =
-                    self.launcher.departure.as_ref().is_some_and(Departure::is_signalled);
+            MoveStep::Work(room) | MoveStep::Rest(room) => {
+                let is_rest = matches!(step, MoveStep::Rest(_));
+                let is_in_hurry = !is_rest
+                    && self.launcher.departure.as_ref().is_some_and(Departure::is_signalled);
                 let collect = move || {
-                    let Some(folder) = WorkFolder::open(path, None)? else { return Ok(Ok(None)) };
-                    Ok(offer_work(folder, &record.keeping, (room, is_in_hurry), go_on, lanes.files))
+                    let Some(folder) = WorkFolder::open(path.clone(), None)? else {
+                        return Ok(Ok(None));
+                    };
+                    let mut source = Source::changes_in(folder);
+                    // The first step has sent links among the results as files, and so they stay.
+                    source.follows = is_rest;
+                    let haste = (room, is_in_hurry);
+                    Ok(offer_work((&path, source), &record.keeping, haste, go_on, lanes.files))
                 };
                 telling(&mut ends.1, &tell, lanes.collecting.run(collect)).await?
             }
@@ -125,14 +133,12 @@ impl Executor {
 /// All that a task has written, or only its results if the rest would take more than half of the
 /// home's room, or would delay the results of a node that is in a hurry. Blocks.
 fn offer_work(
-    folder: WorkFolder,
+    (task, mut source): (&Path, Source),
     keeping: &Keeping,
     (room, is_in_hurry): (u64, bool),
     go_on: impl FnMut(u64) -> bool,
     disk: Lane,
 ) -> Result<Offered, CollectError> {
-    let task = folder.path.clone();
-    let mut source = Source::changes_in(folder);
     let mut most_bytes = room / 2;
     if is_in_hurry && keeping.wanted.is_some() {
         let named = source.find(&results(keeping)?)?;
@@ -155,8 +161,8 @@ fn offer_work(
 
     let manifest = source.read(&mut found, go_on)?;
     let left_out = found.left_out();
-    if !left_out.is_empty() {
-        ChangeRecord::LeftOut.save(&task, &left_out)?;
+    if !left_out.is_empty() || source.follows {
+        ChangeRecord::LeftOut.save(task, &left_out)?;
     }
     Ok(Some(source.serve(found, manifest, disk)))
 }

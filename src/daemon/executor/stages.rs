@@ -72,6 +72,10 @@ impl Executor {
             ToStage::Move(task, secret, step) => {
                 Box::pin(self.serve_move(caller, (task, secret), step, ends)).await
             }
+            ToStage::CopiedInputs(task) => {
+                let ask = |reply| Request::CopiedInputs(task, caller.node, reply);
+                ends.1.message(&self.launcher.inbox.ask(ask).await.flatten()).await
+            }
             ToStage::Renew(stages) => Ok(self.note_needs(caller.node, stages).await?),
             // The nodes that hold a job have its plan, too.
             ToStage::Results(..) if !self.takes_tasks(caller) => {

@@ -34,6 +34,8 @@ pub(crate) struct Inputs {
     pub(crate) shared: Vec<SharedPath>,
     /// The lent files of a job that must be able to continue without their node.
     pub(crate) backed_up: Vec<Vec<u8>>,
+    /// Whether the node of an earlier job has not given what that job has written.
+    pub(crate) lacks_some: bool,
 }
 
 pub(super) type Remembered = Arc<Mutex<HashMap<FileHash, Inputs>>>;
@@ -59,6 +61,9 @@ pub(crate) enum ToStage {
     TryPorts(Vec<String>),
     /// From the home of a task that has ended on this temporary node, with the task's secret.
     Move(TaskId, u64, MoveStep),
+    /// From the node of a task to its home. Answered by the manifest of the home's copy of the
+    /// task's inputs, if it has one.
+    CopiedInputs(TaskId),
 }
 
 /// The steps in which an ended task moves to its home, each on a stream of its own.
@@ -72,6 +77,8 @@ pub(crate) enum MoveStep {
     Records,
     /// The home has stored all of it.
     Done,
+    /// Like [`Self::Work`], after the results are safe: also what a hurry has left out.
+    Rest(u64),
 }
 
 /// The shared paths of one task.

@@ -17,6 +17,7 @@ use crate::content::{Fetch, FetchError, Latest, Selection, Store, found};
 use crate::daemon::inbox::{Carrying, Inbox, Request};
 use crate::daemon::streams::Streams;
 use crate::model::backoff::Backoff;
+use crate::model::compat::sentences::Sentence;
 use crate::model::exit_status::ExitStatus;
 use crate::model::files::{FileHash, Manifest, is_in_or_at};
 use crate::model::folder::FolderOf;
@@ -76,7 +77,7 @@ pub(crate) async fn carry_last(
     inbox: &Inbox,
     task: TaskId,
     outcome: &Outcome,
-) -> Option<io::Error> {
+) -> Option<FetchError> {
     let now = inbox.ask(|reply| Request::Carrying { task, reply }).await.flatten()?;
     // Of several tasks, another one may have given way, and this one then saves and exits with 0.
     let has_others = now.nodes.len() > 1;
@@ -98,30 +99,39 @@ pub(crate) async fn carry_last(
         0 => JobPhase::Succeeded,
         _ => JobPhase::Failed,
     };
-    let mut last_error = None;
-    for tries in 0..if outcome.has_requeue() { PATIENT_TRIES } else { LAST_TRIES } {
+    let tries_max = if outcome.has_requeue() { PATIENT_TRIES } else { LAST_TRIES };
+    for tries in 0..tries_max {
         let error = carry_once(streams, inbox, task, Occasion::End(phase)).await.err()?;
         tracing::warn!(%task, %error, "cannot get the last results of a task");
-        last_error = Some(error);
+        let is_too_large = matches!(&error, FetchError::Refused(why) if is_too_large(why));
+        if is_too_large || matches!(error, FetchError::Disk(_)) && tries + 1 >= LAST_TRIES {
+            // Its user could not resume from a node that has failed, so a backup is better.
+            if is_fault_of_node && now.carried.latest.is_some() {
+                return None;
+            }
+            inbox.tell(Request::NotCarried(now.first)).await;
+            return Some(error);
+        }
         if outcome.has_requeue() {
             clock::sleep_until(Some(clock::now() + GET_AGAIN.wait(tries))).await;
         }
     }
+    None
+}
 
-    // The elements of an array start again one by one, in other tasks.
-    if is_fault_of_node || matches!(outcome, Outcome::Batch { .. }) {
-        return None;
-    }
-    let FetchError::Disk(error) = last_error? else { return None };
-    inbox.tell(Request::NotCarried(now.first)).await;
-    Some(error)
+fn is_too_large(why: &str) -> bool {
+    Sentence::of(why) == Some(Sentence::TooLarge)
 }
 
 /// Adds to a failure that the job does not start again.
-pub(super) fn without_restart(outcome: &Outcome, error: &io::Error) -> Outcome {
+pub(super) fn without_restart(outcome: &Outcome, error: &FetchError) -> Outcome {
     if outcome.exit_code() == 0 {
         return outcome.clone();
     }
+    let error = match error {
+        FetchError::Disk(error) => error.to_string(),
+        error => error.to_string(),
+    };
     Outcome::failed(format!(
         "{}; it was not started again, because its home cannot store its results: {error}",
         messages::outcome(outcome)

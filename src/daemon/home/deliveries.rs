@@ -409,9 +409,8 @@ impl Deliveries {
     /// home.
     async fn ended(&self, job: JobId, shares: bool) {
         let mut pause = pause_after(0, Duration::ZERO);
-        // The elements of an array that had ended when all their results were fetched.
+        // How far the job was when all its results were fetched.
         let mut fetched = 0;
-        let elements = |job: &JobSnapshot| job.array.as_ref().map(|it| it.succeeded + it.failed);
         for tries in 1.. {
             let prefix = job.to_string();
             let found = self.0.inbox.ask(|reply| Request::Job { prefix, reply }).await;
@@ -421,7 +420,7 @@ impl Deliveries {
             let turn = async {
                 let runs = |job: &JobSnapshot| {
                     let runs = job.state == JobStatus::Running;
-                    elements(job).map_or(runs, |ended| ended > fetched || runs && shares)
+                    ends_so_far(job) > fetched || runs && (shares || job.array.is_none())
                 };
                 changes.wait_for(runs).await.ok()?;
                 clock::sleep_until(Some(clock::now() + pause)).await;
@@ -434,7 +433,7 @@ impl Deliveries {
                 Some(place) = turn, if !delivery.results.are_new_files() => place,
             };
             let asked = clock::now();
-            let ended = elements(&found.changes.borrow()).unwrap_or(0);
+            let ended = ends_so_far(&found.changes.borrow());
             // A checkpoint that its user sees should be one from which the next attempt starts.
             let carried = self.0.inbox.ask(|reply| Request::Carry { job, reply });
             let _ = timeout(CARRIED_WITHIN, carried).await;
@@ -482,6 +481,15 @@ impl Deliveries {
             _ if told.is_empty() => DeliveryState::Coming,
             _ => DeliveryState::Late(told),
         })
+    }
+}
+
+/// The ended elements of an array, or the last attempt of a job that has saved and given way.
+fn ends_so_far(job: &JobSnapshot) -> u64 {
+    let last = job.earlier.last().filter(|last| last.outcome.is_requeued() && job.gang.is_none());
+    match &job.array {
+        Some(array) => u64::from(array.succeeded + array.failed),
+        None => last.map_or(0, |last| last.attempt.0),
     }
 }
 

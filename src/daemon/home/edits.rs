@@ -130,7 +130,11 @@ impl Editing<'_> {
             tags: (0, 0),
         };
         let change = Change::Edits { manifest, running: self.starts.running(), edits };
-        record(self.files, self.job, &change, true).await?.ok_or_else(is_starting)?;
+        // A later home could not start the job if its record named edits that no holder has.
+        if !record(self.files, self.job, &change, false).await?.ok_or_else(is_starting)? {
+            let why = "no other node that stores the job has room for them, or answers";
+            return Err(FetchError::Refused(why.into()));
+        }
         let stored = timeout(STORED_WITHIN, self.until_stored()).await.ok().flatten();
         stored.ok_or_else(|| FetchError::Refused("too few nodes store the job's record".into()))?;
         Ok(EditAnswer::Applied(applied))

@@ -13,9 +13,10 @@ use crate::daemon::streams::Streams;
 use crate::fs::lane::Lane;
 use crate::model::id::NodeId;
 use crate::model::replica::TaskHome;
+use crate::model::results::FilesNote;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
-use crate::runtime::{Arriving, Keeping, Owed, Record, ResultsState};
+use crate::runtime::{Arriving, Keeping, Owed, Record, ResultsState, WorkPlace};
 use crate::wire::stream::{Ends, StreamError, split};
 use crate::{clock, spawn};
 
@@ -75,14 +76,14 @@ impl OnTemporary {
         let launcher = &streams.executor.launcher;
         let mut ends = self.ask(streams, MoveStep::Begin).await?;
         let summary: Result<Summary, String> = in_time(ends.0.message()).await?;
-        let Summary { record, outputs, work } = summary.map_err(FetchError::Refused)?;
+        let Summary { record, outputs, work: place } = summary.map_err(FetchError::Refused)?;
         drop(ends);
 
         let disk = launcher.job_files.folders.of(self.node, &self.whose.0).files;
         let folder = arriving.clone();
         let open = move || {
             outputs.as_ref().map_or(Ok(()), |outputs| folder.write_outputs(outputs))?;
-            let work = work.map(|place| folder.work(place)).transpose()?;
+            let work = place.map(|place| folder.work(place)).transpose()?;
             Ok((work, folder.records()?, folder.room()?))
         };
         let (work, records, room) = disk.run(open).await?;
@@ -92,12 +93,42 @@ impl OnTemporary {
             let destination = Destination::new(folder, selection);
             self.fetch_patiently(streams, step, (&destination, &arriving), &disk).await?;
         }
+        let lacks_unnamed = || {
+            let folder = arriving.clone();
+            disk.run(move || Ok(folder.lacks_unnamed()))
+        };
+        if let Some(place) = place
+            && lacks_unnamed().await?
+        {
+            if let Err(error) = self.copy_rest(streams, (&arriving, place, room), &disk).await {
+                tracing::warn!(task = %self.task, %error, "cannot get all files of a task");
+            }
+            if lacks_unnamed().await? {
+                launcher.inbox.tell(Request::Note(self.task.job, FilesNote::LostUnnamed)).await;
+            }
+        }
         launcher.files.take_in(arriving, self.own_record(record, streams.me)).await?;
 
         let (job_files, files, task) =
             (launcher.job_files.clone(), launcher.files.clone(), self.task);
         spawn::task(async move { job_files.seal(task, &files).await });
         Ok(())
+    }
+
+    /// Gets the files that `--out` has not named, for as long as the temporary node lives.
+    async fn copy_rest(
+        &self,
+        streams: &Streams,
+        (arriving, place, room): (&Arriving, WorkPlace, u64),
+        disk: &Lane,
+    ) -> Result<(), FetchError> {
+        let folder = arriving.clone();
+        let open = move || Ok((folder.work(place)?, folder.records()?));
+        let (work, records) = disk.run(open).await?;
+        let work = Destination::new(work, Selection::everything());
+        self.fetch(streams, MoveStep::Rest(room), &work, disk).await?;
+        let records = Destination::new(records, moved_records()?);
+        self.fetch(streams, MoveStep::Records, &records, disk).await
     }
 
     /// The record for the archive of this node. The other node decides neither whose the files are

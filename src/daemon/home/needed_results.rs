@@ -10,11 +10,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::clock;
 use crate::daemon::files::ToStage;
-use crate::daemon::inbox::{Inbox, Request};
+use crate::daemon::inbox::{Inbox, Planned, Request};
 use crate::daemon::streams::Streams;
 use crate::fs::permits::Permits;
 use crate::model::id::{JobId, NodeId};
-use crate::model::task::SharedSpec;
 use crate::model::time::Duration;
 use crate::spawn;
 
@@ -32,6 +31,9 @@ const SENT_AT_ONCE: u32 = 32;
 const PAUSE_PER_NODE: Duration = Duration::from_millis(10);
 const PAUSE_PER_JOB: Duration = Duration::from_millis(1);
 
+/// The jobs and shared paths that each job needs, by its id and [`Planned::needs_sources`].
+type Needs = BTreeMap<(JobId, bool), Vec<JobId>>;
+
 /// The latest list, and the nodes that can get it.
 #[derive(Default)]
 struct Round {
@@ -45,8 +47,13 @@ pub(crate) async fn run(streams: Streams, inbox: Inbox, changed: Arc<Notify>) ->
     // Each node has a task of its own, so that a node that does not answer delays no other.
     let mut tellers = BTreeMap::new();
     let mut of_jobs = BTreeMap::new();
+    let to_copy = watch::Sender::default();
+    spawn::task(super::inputs::run(streams.clone(), to_copy.subscribe()));
     loop {
-        of_jobs = needs_of(inbox.ask(Request::Planned).await?, of_jobs).await;
+        let mut jobs = inbox.ask(Request::Planned).await?;
+        of_jobs = needs_of(&jobs, of_jobs).await;
+        jobs.retain(|job| job.needs_sources && !job.is_blocked);
+        to_copy.send_replace(jobs.into());
         if !of_jobs.is_empty() || !tellers.is_empty() {
             let mesh = inbox.ask(Request::Snapshot).await?;
             let up = mesh.nodes.iter().filter(|(_, it)| it.state.is_alive() && it.may_run_tasks);
@@ -68,13 +75,11 @@ pub(crate) async fn run(streams: Streams, inbox: Inbox, changed: Arc<Notify>) ->
 }
 
 /// What each job needs. Reading that from a plan checks a signature, so `known` is used first.
-async fn needs_of(
-    jobs: Vec<(JobId, SharedSpec)>,
-    mut known: BTreeMap<JobId, Vec<JobId>>,
-) -> BTreeMap<JobId, Vec<JobId>> {
+async fn needs_of(jobs: &[Planned], mut known: Needs) -> Needs {
     let mut needs = BTreeMap::new();
-    for (job, task) in jobs {
-        needs.insert(job, known.remove(&job).unwrap_or_else(|| needed_by(&task)));
+    for job in jobs {
+        let key = (job.task.job, job.needs_sources);
+        needs.insert(key, known.remove(&key).unwrap_or_else(|| needed_by(job)));
         // Thousands of jobs must not hold up other work.
         tokio::task::consume_budget().await;
     }
@@ -109,9 +114,9 @@ async fn send(node: NodeId, needed: &BTreeSet<JobId>, streams: &Streams) -> Opti
     Some(())
 }
 
-fn needed_by(task: &SharedSpec) -> Vec<JobId> {
-    let Some(plan) = task.options().verified_plan() else { return Vec::new() };
+fn needed_by(job: &Planned) -> Vec<JobId> {
+    let Some(plan) = job.command.options().verified_plan() else { return Vec::new() };
     let inputs = &plan.value().inputs;
     let shared = inputs.shared.iter().map(|shared| shared.id);
-    inputs.sources().chain(shared).collect()
+    inputs.sources().filter(|_| job.needs_sources).chain(shared).collect()
 }

@@ -84,6 +84,9 @@ pub(crate) struct TaskOptions {
     /// Set by the executor: whether the task only downloads packages for a waiting job.
     #[serde(skip_serializing_if = "cbor::is_default")]
     pub(crate) only_downloads: bool,
+    /// Set by the executor: whether the task ends where its command would begin.
+    #[serde(skip_serializing_if = "cbor::is_default")]
+    pub(crate) only_prepares: bool,
     /// Set by the executor: whether the mesh has a node with another kind of processor.
     #[serde(skip_serializing_if = "cbor::is_default")]
     pub(crate) has_other_architectures: bool,

@@ -1,7 +1,8 @@
 //! How a supervisor hears whether a command has begun, and why not.
 //!
 //! The process that prepares a command has one end of a pipe, which the command does not inherit.
-//! So when the pipe is closed, the command has begun, and no command can deny that.
+//! So when that process has announced the command and the pipe is closed, the command has begun,
+//! and no command can deny that.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -20,6 +21,9 @@ use crate::runtime::storage::task_state;
 
 /// Most bytes of an explanation. Writing them does not block.
 const TOLD_MAX: usize = 4096;
+
+/// Written just before the command replaces the preparing process.
+const BEGINS: &[u8] = b"!";
 
 /// The supervisor's end.
 #[derive(Debug)]
@@ -84,7 +88,7 @@ impl Beginning {
                 _ => self.pipe = None,
             }
         }
-        self.told.is_empty()
+        self.told == BEGINS
     }
 
     /// How the task ends if its command has not begun.
@@ -113,6 +117,12 @@ pub(super) fn take(argument: &OsStr) -> io::Result<File> {
     Ok(pipe)
 }
 
+/// Says that the command begins when the pipe closes.
+pub(super) fn announce(mut pipe: &File) {
+    // Fails only if the supervisor is gone.
+    let _ = pipe.write_all(BEGINS);
+}
+
 /// Says why the command does not begin.
 pub(super) fn tell(mut pipe: File, mut failure: Failure) {
     let why: String = failure.why.chars().take(TOLD_MAX / 8).collect();
@@ -132,6 +142,8 @@ mod tests {
         let far = take(beginning.argument().as_ref()).unwrap();
         // It was closed there.
         std::mem::forget(beginning.far.take());
+        assert!(!beginning.has_begun());
+        announce(&far);
         assert!(!beginning.has_begun());
         drop(far);
         assert!(beginning.has_begun());

@@ -8,10 +8,12 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
 use tokio::sync::oneshot;
 
 use super::archive::{Notice, Outputs, Record};
 use super::beside_project;
+use super::change_records::ChangeRecord;
 use super::copies::{Project, Start};
 use super::task_files::TaskFiles;
 use super::task_folders::{ARRIVING, WORK, bytes, remove};
@@ -72,9 +74,15 @@ impl Arriving {
         let mut folder = self.0.join(WORK);
         if place == WorkPlace::Project {
             folder = Project::place(&folder);
-            make_dir(&folder)?;
+            make_dir(&folder).or_else(|error| if folder.is_dir() { Ok(()) } else { Err(error) })?;
         }
         Ok(File::open(folder)?.into())
+    }
+
+    /// Whether the other node has sent only the files that `--out` has named.
+    pub(crate) fn lacks_unnamed(&self) -> bool {
+        let left_out: Vec<(ByteBuf, String)> = ChangeRecord::LeftOut.load_or_default(&self.0);
+        left_out.iter().any(|(path, _)| path.is_empty())
     }
 
     /// Writes output that the other node had in its archive.

@@ -1,8 +1,10 @@
 //! Interrupts a task with time to save its work: for another job, or for a shutdown.
 
+use rustix::process::Signal;
+
 use super::Supervisor;
 use crate::clock;
-use crate::model::task::Outcome;
+use crate::model::task::{Outcome, Unprepared};
 use crate::model::time::Duration;
 
 impl Supervisor<'_> {
@@ -18,6 +20,19 @@ impl Supervisor<'_> {
         self.running.kill_by(clock::now() + grace);
         let told = format!("{why}; the job has {:.0} s to save", grace.as_secs_f64());
         self.interrupt(&told, Outcome::shut_down(why, self.start.command.grace_secs().is_some()));
+    }
+
+    /// The outcome, unless a shutdown has ended the installation. The job has done nothing then, and
+    /// may move. Slurm signals all processes, so the installation may end before this one is told.
+    pub(super) fn unless_unprepared(&mut self, outcome: Outcome) -> Outcome {
+        let is_signalled = outcome == Outcome::Signaled { signal: Signal::TERM.as_raw() };
+        let is_shut_down = self.is_shut_down || self.terminated_at.is_some();
+        let is_interrupted = is_shut_down || is_signalled && !self.is_stopping;
+        if !is_interrupted || !self.timer.is_preparing() || self.running.child.has_begun() {
+            return outcome;
+        }
+        let why = "its node was stopped before the command began";
+        Outcome::unprepared(why.into(), Unprepared::Node)
     }
 
     fn interrupt(&mut self, told: &str, outcome: Outcome) {

@@ -192,9 +192,9 @@ impl World {
             let holders = home.replicas().holders(job).filter(|it| !it.is_empty())?;
             // Without a majority, nobody may choose others.
             let can_change = holders.agree(|node| present(&node));
-            let most = match self.options.members.is_empty() {
+            let most = match self.options.members.is_empty() && spec.detached {
                 true => home.holders(job, vec![home.id()], false).len(),
-                // Who may hold the job depends on its owner.
+                // Who may hold the job depends on its owner, and on whether it is attached.
                 false => home.holders_of_new(spec).len(),
             };
             let has_few = can_change && holders.nodes.iter().filter(present).count() < most;

@@ -162,15 +162,31 @@ async fn a_backup_is_updated_after_chmod_and_fails_after_damage() {
 
 #[deadline::test]
 #[ignore = "slow"]
-async fn the_advice_after_the_expulsion_of_a_services_node_works() {
+async fn a_service_whose_node_was_expelled_starts_from_the_users_copy() {
     let Some(desk) = Desk::with_python(&SERVER).await else { return };
     desk.run(&format!("{SERVE} --node beta --out-shared pg -- sh db.sh")).await;
     desk.mesh.nodes[0].output(&["expel", "beta"]).await.unwrap();
     desk.run("until gpuvine nodes --all | grep -q expelled; do sleep 0.1; done").await;
 
-    let again = format!("{SERVE} --out-shared pg -- sh db.sh");
-    let told =
-        desk.run(&format!("{again} || {{ gpuvine services stop db || true; {again}; }}")).await;
+    let told = desk.run(&format!("{SERVE} --out-shared pg -- sh db.sh")).await;
+    has(&told, "starts from your copy of pg");
     assert!(!told.contains("goes on serving"), "{told}");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_replica_whose_engine_has_died_is_replaced() {
+    let launcher = "python3 -m http.server -b 127.0.0.1 $PORT & echo $! >engine; exec sleep 600";
+    let Some(desk) = Desk::with_python(&[("launch.sh", launcher)]).await else { return };
+    desk.run(&format!("{SERVE} -- sh launch.sh")).await;
+    let becomes = |state| format!("until gpuvine services | grep -qw {state}; do sleep 0.1; done");
+
+    desk.run(&format!("gpuvine exec db.0 -- sh -c 'kill $(cat engine)'; {}", becomes("starting")))
+        .await;
+
+    let mut shell = desk.mesh.nodes[0].gpuvine(&["wait", "db.0"]);
+    assert!(!shell.output().await.unwrap().status.success());
+    desk.run(&becomes("ready")).await;
     desk.mesh.stop().await.unwrap();
 }

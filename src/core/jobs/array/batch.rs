@@ -79,7 +79,8 @@ impl JobRecord {
     }
 
     /// A batch of this array has ended. Counts its elements, and lets the others start again.
-    pub(in crate::core::jobs) fn settle(&mut self, ended: &Self) {
+    /// An element that `lacks_results` would start from zero, and so it ends.
+    pub(in crate::core::jobs) fn settle(&mut self, ended: &Self, lacks_results: bool) {
         self.count_failure(ended);
         // A service that has worked outlives a time in which no node can run it.
         let persists = self.spec.service().is_some_and(Service::is_proven);
@@ -117,7 +118,7 @@ impl JobRecord {
             let interruptions = progress.resumed.get(&position).map_or(0, |it| it.interruptions);
             let counted =
                 Tries { failed: batch.tries.failed.saturating_sub(interruptions), ..batch.tries };
-            let may_start = !is_cancelled && !is_over;
+            let may_start = !is_cancelled && !is_over && !lacks_results;
             let gave_way = status == ExitStatus::Requeued && self.spec.is_preemptible();
             // That counts even if it is cancelled, as a replica is once its gate has closed.
             has_given_way |= gave_way;

@@ -49,6 +49,8 @@ struct OfArray {
     all: BTreeSet<(u32, JobId)>,
     /// That of the latest batch.
     pace: Option<Pace>,
+    /// The longest time that an element has taken.
+    longest: Duration,
     /// When this home has heard that each running batch has got its files.
     prepared: BTreeMap<JobId, Instant>,
 }
@@ -144,7 +146,7 @@ impl Jobs {
         for batch in self.batches(array) {
             // Several may have ended at once. Each is accounted for only later.
             if batch.state.is_ended() {
-                record.settle(batch);
+                record.settle(batch, self.lacks_results(batch.spec.id));
                 continue;
             }
             let progress = record.progress.as_mut()?;
@@ -234,6 +236,7 @@ impl Jobs {
         (now, at): (Instant, WallTime),
         out: &mut Outbox<Effect>,
     ) {
+        let lacks_results = self.lacks_results(record.spec.id);
         let Some(entry) = self.jobs.get_mut(&array) else { return };
         entry.record.epoch = entry.record.epoch.max(record.epoch);
         entry.record.key = [entry.record.key, record.key].into_iter().flatten().min();
@@ -261,10 +264,17 @@ impl Jobs {
             // The copy of a large project would make each element look long.
             let time = prepared.map_or(leased, |prepared| now.since(prepared).min(leased));
             of_array.pace = Some(Pace { elements: ran, time });
+            of_array.longest = of_array.longest.max(leased / ran);
         }
-        entry.record.settle(record);
+        entry.record.settle(record, lacks_results);
         self.update_avoided(array, now, out);
         self.finish_array(array, at, out);
+    }
+
+    /// How long a batch will probably take, judged by the elements of its array that have ended.
+    pub(crate) fn expected_time(&self, batch: &Batch) -> Duration {
+        let longest = self.batches.arrays.get(&batch.array).map(|of_array| of_array.longest);
+        longest.unwrap_or_default() * batch.count * 5 / 4
     }
 
     /// Ends an array if none of its elements is left.

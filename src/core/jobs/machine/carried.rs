@@ -3,9 +3,15 @@
 use super::{Effect, Jobs};
 use crate::core::jobs::JobState;
 use crate::model::files::FileHash;
+use crate::model::id::JobId;
 use crate::model::outbox::Outbox;
 use crate::model::results::Carried;
 use crate::model::task::{TaskId, TaskSpec};
+#[cfg(feature = "daemon")]
+use crate::model::{
+    results::FilesNote,
+    time::{Instant, WallTime},
+};
 
 impl Jobs {
     /// The results of this attempt cannot be stored, so the next one would begin with older files.
@@ -14,6 +20,31 @@ impl Jobs {
         if let Some(entry) = self.entry(task) {
             entry.lacks_results = true;
         }
+    }
+
+    pub(super) fn lacks_results(&self, job: JobId) -> bool {
+        self.jobs.get(&job).is_some_and(|entry| entry.lacks_results)
+    }
+
+    /// Stores what the daemon of this home has learned about the files of an unended job.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn note_files(
+        &mut self,
+        (job, note): (JobId, FilesNote),
+        clocks: (Instant, WallTime),
+        out: &mut Outbox<Effect>,
+    ) {
+        let job = self.stored_with(job);
+        let is_own = |entry: &&mut Box<super::Entry>| {
+            !entry.unconfirmed && entry.record.copy_of.is_none() && !entry.record.state.is_ended()
+        };
+        let Some(entry) = self.jobs.get_mut(&job).filter(is_own) else { return };
+        let details = entry.record.spec.details_mut();
+        match note {
+            FilesNote::CopiedInputs(manifest) => details.copied_inputs = Some(manifest),
+            FilesNote::LostUnnamed => details.has_lost_unnamed = true,
+        }
+        self.store_and_tell(job, clocks, out);
     }
 
     pub(super) fn on_carried(

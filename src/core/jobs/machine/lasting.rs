@@ -62,7 +62,7 @@ impl Jobs {
         self.store_and_tell(job, clocks, out);
     }
 
-    fn store_and_tell(
+    pub(super) fn store_and_tell(
         &mut self,
         job: JobId,
         clocks: (Instant, WallTime),

@@ -43,6 +43,7 @@ impl Entry {
         self.record.key.is_some()
             && self.refused.is_empty()
             && self.excluded.is_empty()
+            && self.avoided().is_empty()
             && self.record.spec.gang.is_none()
             && self.record.state != JobState::Waiting { reason: WaitReason::Full }
     }

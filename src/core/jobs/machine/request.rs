@@ -146,6 +146,9 @@ impl Jobs {
             return;
         }
         entry.first_request.get_or_insert(now);
+        if !entry.avoided().is_empty() {
+            entry.avoids_since.get_or_insert(now);
+        }
         entry.expire_standing(now, out);
         let answered = !is_unanswered(&entry.record.state);
         out.push(Effect::Control(Message::Request(entry.request(self.me, now))));
@@ -280,7 +283,7 @@ impl Entry {
         let spec = &self.record.spec;
         let checked = if self.to_check.is_empty() { self.checked } else { Default::default() };
         let terms = self.record.terms(now.since(self.first_request.unwrap_or(now)), checked);
-        let terms = RequestTerms { avoided: self.avoided(), ..terms }.into();
+        let terms = RequestTerms { avoided: self.avoided_at(now), ..terms }.into();
         let submitter = spec.submitter().unwrap_or_else(|| Submitter::new(me, spec.in_mesh));
         let limit = spec.task.as_ref().and_then(|task| task.time_limit);
         ResourceRequest {

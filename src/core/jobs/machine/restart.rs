@@ -85,6 +85,7 @@ impl Jobs {
             }
         }
         entry.record.earlier.push(ended);
+        entry.avoids_since = None;
         entry.record.attempt = entry.record.attempt.next();
         // The next attempt gets a stream of its own. The executor learns from the number of the
         // attempt that the outcome is recorded.

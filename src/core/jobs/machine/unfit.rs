@@ -1,7 +1,8 @@
 //! Keeps a job from nodes on which it cannot work, and from those on which it has failed.
 //!
 //! A node that does not fit is excluded until it restarts, and costs no retry. A node on which the
-//! command has failed is only avoided while another node could run the job.
+//! command has failed is only avoided while another node could run the job, and only for a while:
+//! the other nodes may be busy for weeks.
 
 use super::{AVOIDED, Effect, Entry, Jobs, REFUSED};
 use crate::core::jobs::{EarlierAttempt, JobRecord, JobState, Rejection};
@@ -17,6 +18,10 @@ use crate::model::time::{Duration, Instant, WallTime};
 /// A node on which a command has run for so long is not broken for that command. The job may have
 /// its data there, so only a second failure makes it wait for another node.
 const PROVEN_AFTER: Duration = Duration::from_mins(10);
+
+/// How long the first retry waits for another node. Each further one waits four times as long, so
+/// that a broken node does not use up all retries.
+const AVOIDED_FOR: Duration = Duration::from_mins(2);
 
 /// A node that does not fit, and the reason for the user.
 pub(crate) struct Exclusion {
@@ -162,6 +167,17 @@ impl Entry {
             self.excluded.push(start);
         }
         has_room
+    }
+
+    /// The nodes that the request avoids at this time.
+    pub(super) fn avoided_at(&self, now: Instant) -> AvoidedNodes {
+        let failures = match &self.record.spec.batch {
+            Some(batch) => u32::from(batch.tries.failed),
+            None => self.record.earlier.iter().filter(|it| it.may_blame_node()).count() as u32,
+        };
+        let waited = self.avoids_since.map_or(Duration::ZERO, |since| now.since(since));
+        let has_waited = failures > 0 && waited >= AVOIDED_FOR * 4_u32.pow(failures.min(8) - 1);
+        if has_waited { AvoidedNodes::default() } else { self.avoided() }
     }
 
     /// The nodes that the next attempt gets only if no other node could run it.

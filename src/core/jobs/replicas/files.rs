@@ -42,7 +42,11 @@ impl Replicas {
         Some(HeldFiles {
             manifest: task.files.as_ref()?.manifest,
             carried: record.carried(),
-            data: task.shared_manifests().chain(record.results_of_elements()).collect(),
+            data: task
+                .shared_manifests()
+                .chain(record.results_of_elements())
+                .chain(record.copied_inputs())
+                .collect(),
             nodes: record.holders.all().chain(record.spec.origin).collect(),
         })
     }

@@ -34,7 +34,11 @@ pub(super) fn replica(record: &JobRecord, home: NodeId, home_stays_on: bool) -> 
     Replica {
         files: files.map(|files| files.manifest),
         carried: record.carried(),
-        data: with_files.into_iter().flat_map(TaskSpec::shared_manifests).collect(),
+        data: with_files
+            .into_iter()
+            .flat_map(TaskSpec::shared_manifests)
+            .chain(record.copied_inputs())
+            .collect(),
         home,
         epoch: record.epoch,
         origin: record.spec.origin.unwrap_or(home),

@@ -522,7 +522,7 @@ fn largest_array() -> JobRecord {
             let place = Some(Place { node, name: name.clone(), gpus: Vec::new() });
             let outcome = Outcome::Batch { ended: vec![end(101), end(0)] };
             let state = JobState::Ended { outcome, place, started: None, at: WallTime(0) };
-            record.settle(&JobRecord { state, ..batch });
+            record.settle(&JobRecord { state, ..batch }, false);
         }
     }
     for _ in 0..256 {

@@ -237,7 +237,7 @@ fn an_element_that_is_cancelled_while_it_gives_way_counts_as_interrupted() {
     home.handle(Input::CancelElement { array: array.spec.id, index: 0, now: false });
     home.end_elements(first[0], &[ExitStatus::Requeued], 10);
     array.spec.task = Some(TaskSpec::default().with_grace(Some(60)).into());
-    array.settle(home.jobs.find(first[0].job).unwrap());
+    array.settle(home.jobs.find(first[0].job).unwrap(), false);
     assert_eq!(array.progress.as_ref().unwrap().cancelled, 1);
     assert_eq!(array.spec.details().interruptions.map(|all| all.count), Some(1));
 }

@@ -115,6 +115,18 @@ fn a_retry_avoids_a_node_after_a_quick_failure_or_after_two_slow_ones() {
 }
 
 #[test]
+fn a_retry_does_not_wait_for_ever_for_another_node() {
+    let mut home = Home::with(with_retries(1, spec()));
+    home.start(1);
+    home.end(1, Outcome::Exited { code: 1 });
+    let mut is_avoided_after = |mins| {
+        sent_requests(home.pass(Duration::from_mins(mins)))[0].terms().avoided.has(node(NODE))
+    };
+
+    assert_eq!([is_avoided_after(1), is_avoided_after(1)], [true, false]);
+}
+
+#[test]
 fn an_array_with_one_retry_succeeds_beside_a_node_on_which_everything_fails() {
     let array = Some(Array { indexes: Indexes::first(100), at_once: None });
     let mut home = Home::with(with_retries(1, JobSpec { array, ..spec() }));

@@ -29,6 +29,7 @@ impl Inheriting<'_> {
                 Err(Missing::Away(why) | Missing::Gone(why))
                     if self.merge.paths() == listed_before && self.has_results(backup).await =>
                 {
+                    self.lacks_some = true;
                     self.notices.push(format!("starting from the backup, not from {job}: {why}"));
                 }
                 Err(Missing::Away(why)) => {

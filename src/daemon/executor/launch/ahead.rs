@@ -4,6 +4,9 @@
 //! That is a task of the job's user without a lease, GPUs or a command, and only its cache outlasts
 //! it. If it fails or is lost, the job installs its packages at its start, and reports what fails.
 //! It builds nothing: a package that finds no GPU would leave out its kernels.
+//!
+//! Each node of a job on several nodes runs such a task with the job's GPUs, too, before it tells
+//! the home that it is ready. So the commands begin together.
 
 use std::sync::Arc;
 
@@ -78,11 +81,9 @@ impl Executor {
         };
         let starting = Arc::new(Starting::default());
         // In a tokio task of its own, it cleans up whatever becomes of this stream.
-        let mut installing = spawn::task(Arc::clone(&self.launcher).install(
-            record,
-            accepted,
-            Arc::clone(&starting),
-        ));
+        let (launcher, stop) = (Arc::clone(&self.launcher), Arc::clone(&starting));
+        let mut installing =
+            spawn::task(async move { launcher.install(record, accepted, &stop).await });
         let is_wanted = async {
             while self.launcher.may_install_ahead().await {
                 sleep(LOOK_EVERY).await;
@@ -125,16 +126,49 @@ impl Launcher {
         has_gpus && takes_any_task(&mesh, self.me) && self.disk_guard.has_much_room().await
     }
 
-    async fn install(
-        self: Arc<Self>,
-        record: LeaseRecord,
-        accepted: LocalOffer,
-        starting: Arc<Starting>,
+    /// Installs what a task of a job on several nodes needs. Its own start reports what fails.
+    pub(super) async fn install_before_others(
+        &self,
+        lease: &LeaseRecord,
+        accepted: &LocalOffer,
+        starting: &Starting,
     ) {
+        let LocalOffer { offer, gpus, gpu_facts, user, executor, .. } = accepted;
+        let options = offer.command.options();
+        // With `--refresh`, all nodes install again at their start.
+        if offer.team.is_none() || !offer.command.needs_installation() || options.refreshes {
+            return;
+        }
+        let mut trial = only_installing(offer.clone());
+        let options = trial.command.options();
+        trial.command.set_options(&TaskOptions {
+            only_downloads: false,
+            only_prepares: true,
+            ..options
+        });
+        trial.command.args.clone_from(&offer.command.args);
+        trial.command.image.clone_from(&offer.command.image);
+        let trial = LocalOffer {
+            offer: trial,
+            gpus: gpus.clone(),
+            gpu_facts: gpu_facts.clone(),
+            user: user.clone(),
+            notice: None,
+            executor: executor.clone(),
+        };
+        let task = lease.task.attempt_id().task(2);
+        let record = LeaseRecord { task, port: None, team: Vec::new(), ..lease.clone() };
+        let notices = starting.take_notices();
+        self.install(record, trial, starting).await;
+        notices.into_iter().for_each(|notice| starting.add_notice(notice));
+    }
+
+    async fn install(&self, record: LeaseRecord, accepted: LocalOffer, starting: &Starting) {
         let task = record.task;
         // Without a record beside it, the next daemon ends the task and removes its folder.
-        match self.start((&record, Vec::new()), accepted, &starting).await {
+        match self.start((&record, Vec::new()), accepted, starting).await {
             Ok(mut started) | Err(StartError::Late(mut started)) => {
+                starting.tell("installing what the job needs".into());
                 let ended = async { while started.events.next().await.is_some() {} };
                 let stop = async {
                     starting.stopped().await;

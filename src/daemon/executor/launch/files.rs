@@ -37,7 +37,7 @@ impl Launcher {
         };
         // Before anything that may take hours: it has a time limit, in case the disk hangs.
         let spare = spare_folder(&self.files.copies(user, account.map(|it| it.uid)).await?);
-        let Inputs { inherited, notices, shared, backed_up } =
+        let Inputs { inherited, notices, shared, backed_up, .. } =
             executor.inputs(wanted, starting).await?;
         let data = self.job_files.data(wanted, &self.files, starting).await?;
         let has_results = command.options().results.is_some();

@@ -120,6 +120,10 @@ async fn connect(api: &Api, job: &JobSnapshot) -> Result<TaskStream, ApiError> {
         let message = format!("job {id} is an array: name the element whose files you mean");
         return Err(Code::IsArray.error(message).hint(format!("for example: {id}.{index}")));
     }
+    // Between two attempts, the files are those of the last one. Only its first node is known.
+    let last = job.earlier.last().filter(|_| job.started_on().is_none() && job.gang.is_none());
+    let last = last.and_then(|last| job.at_end_of(last.attempt.0));
+    let job = last.as_ref().unwrap_or(job);
     let Some(node) = job.started_on() else {
         let state = messages::job_state(&views::job(job));
         let message = format!("there are no files yet: {state}");

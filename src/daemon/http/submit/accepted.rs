@@ -6,10 +6,12 @@ use tokio::time::timeout;
 use crate::api::json::Json;
 use crate::api::{ApiError, Code, JobReason, JobView, messages};
 use crate::core::jobs::Input;
-use crate::core::node::snapshot::{JobSnapshot, JobStatus};
+use crate::core::node::snapshot::{JobSnapshot, JobStatus, NodeSnapshot};
+use crate::daemon::home::inputs::is_borrower;
 use crate::daemon::http::{Api, stopping};
-use crate::daemon::inbox::{Request, Safety, Submitted};
+use crate::daemon::inbox::{Lasting, Request, Safety, Submitted};
 use crate::daemon::views;
+use crate::model::compat::features::Feature;
 use crate::model::time::Duration;
 
 /// How long the answer to a submission waits for that of the controller.
@@ -23,6 +25,12 @@ const CANCELLED_WITHIN: Duration = Duration::from_secs(5);
 
 /// How long the disk may take to store a detached job.
 pub(in crate::daemon::http) const STORED_WITHIN: Duration = Duration::from_secs(30);
+
+/// A server copies a checkpoint of about a gigabyte in this time.
+const COPIED_WITHIN: Duration = Duration::from_secs(10);
+
+const NOT_COPIED: &str =
+    "the job needs the node that has written its checkpoint until another server has a copy";
 
 const FILES_ONLY_HERE: &str =
     "keep this machine running until the job has started: no other node could get its files";
@@ -61,6 +69,7 @@ pub(in crate::daemon::http) async fn accepted(
     let (files_only_here, mut warnings) = until_safe(submitted.safety, &changes).await;
     submitted.user.release();
     wait_for_controller(api, &mut changes).await;
+    warnings.extend(until_inputs_are_copied(api, &mut changes).await);
     warnings.extend(messages::unfit_warning(&changes.borrow()));
     let warnings = Some(warnings);
     let job = views::job(&changes.borrow());
@@ -78,6 +87,29 @@ pub(in crate::daemon::http) async fn until_safe(
     let files_only_here = !sharing.finish(changes.clone()).await;
     warnings.extend(files_only_here.then(|| warning.to_owned()));
     (files_only_here, warnings)
+}
+
+/// Waits a moment for the home's copy of the checkpoints that a waiting job gets from a node.
+/// Returns a warning if that takes longer.
+async fn until_inputs_are_copied(
+    api: &Api,
+    changes: &mut watch::Receiver<JobSnapshot>,
+) -> Option<String> {
+    let job = changes.borrow().task.job;
+    changes.borrow().details().pipeline.as_ref()?;
+    let command = api.ask(|reply| Request::Lasting(Lasting::Command(job, reply))).await.ok()??;
+    let mesh = api.ask(Request::Snapshot).await.ok()?;
+    let copies = |node: &NodeSnapshot| node.report().supports(Feature::LastingJobs);
+    if !is_borrower(&command, &mesh) || !mesh.nodes.values().all(copies) {
+        return None;
+    }
+    let is_settled = |job: &JobSnapshot| {
+        job.state != JobStatus::Waiting
+            || job.details().copied_inputs.is_some()
+            || matches!(job.reason, Some(JobReason::After { .. }))
+    };
+    let is_late = timeout(COPIED_WITHIN, changes.wait_for(is_settled)).await.is_err();
+    is_late.then(|| NOT_COPIED.to_owned())
 }
 
 /// Waits for the controller's first answer, so that the submission of an impossible job fails.

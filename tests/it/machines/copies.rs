@@ -1,0 +1,65 @@
+//! A job gets its files from any machine that has them.
+
+use super::{GPU, Site, has};
+
+/// Leaves a checkpoint on beta and on the laptop, of a size that is not uploaded.
+async fn with_checkpoint() -> Site {
+    let site = Site::of_servers(&[("alpha", GPU), ("beta", GPU), ("gamma", "cpu")], &[]).await;
+    site.run(
+        "gpuvine run -q --node beta --out runs \
+            sh -c 'mkdir runs; head -c 9000000 /dev/urandom >runs/last.ckpt'",
+    )
+    .await;
+    site
+}
+
+const GETS_CHECKPOINT: &str = "gpuvine release next; gpuvine wait next
+    [ \"$(gpuvine logs next | tail -1)\" = \"$(cksum runs/last.ckpt)\" ]";
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_job_does_not_wait_for_the_node_that_has_written_its_checkpoint() {
+    for options in ["", "--array 0"] {
+        let mut site = with_checkpoint().await;
+        site.run(&format!("submit -J next --hold {options} --out runs cksum runs/last.ckpt")).await;
+
+        site.node("beta").leave().await.unwrap();
+
+        site.run(GETS_CHECKPOINT).await;
+    }
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_server_retires_after_the_results_for_waiting_jobs_have_moved() {
+    let mut site = Site::of_servers(&[("alpha", GPU), ("beta", GPU)], &[]).await;
+    site.run(
+        "submit -J first --node beta --out runs sh train.sh
+        submit -J next --hold --after first cat runs/model
+        reached go; gpuvine wait first
+        until on beta disk | grep -q 'a job needs them'; do sleep 0.1; done",
+    )
+    .await;
+
+    site.run("on beta drain --wait").await;
+    site.node("beta").leave().await.unwrap();
+
+    has(&site.run("gpuvine release next; gpuvine wait next; gpuvine logs next").await, "weights");
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn the_checkpoint_of_a_job_that_has_given_way_arrives_while_it_waits() {
+    let script = ". ./steps.sh; trap 'mkdir runs; echo saved >runs/model; exit' TERM
+        reached started; await never";
+    let site = Site::of_one_server(&[("save.sh", script)]).await;
+    site.run("submit -J train --preemptible --out runs sh save.sh; await started").await;
+
+    site.run("submit -J urgent sh -c '. ./steps.sh; reached urgent; await never'; await urgent")
+        .await;
+
+    let copied = site.run("gpuvine cp train:runs/model ../copy >&2; cat ../copy").await;
+    assert!(copied.ends_with("saved\n"), "{copied}");
+    site.run("until grep -qs saved runs/model; do sleep 0.1; done").await;
+    site.run("gpuvine cancel train urgent").await;
+}

@@ -1,0 +1,132 @@
+//! `gpuvine run` is a window on a job that lasts. The hand-over takes ten seconds.
+
+use rustix::process::Signal;
+use tokio::io::AsyncWriteExt as _;
+
+use super::{Site, ending, has};
+use crate::support::window::Window;
+
+const HANDED_OVER: &str = r#"until_shows laptop train '"home":"alpha"'"#;
+
+const OCCUPY: &str = "on alpha submit -q -J other sh -c '. ./steps.sh; reached busy; await free'
+    await busy";
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_waiting_job_runs_while_the_lid_is_closed() {
+    let mut site = Site::of_one_server(&[]).await;
+    site.run(OCCUPY).await;
+    let run = site.start("--out runs sh train.sh");
+    site.run(HANDED_OVER).await;
+
+    site.signal_laptop(&run, Signal::STOP);
+    site.run("reached free; reached go; await ended").await;
+    site.signal_laptop(&run, Signal::CONT);
+
+    let (code, printed, told) = ending(run).await;
+    assert_eq!((code, &*printed), (0, "first\nlast\n"), "{told}");
+    assert_eq!(site.run("cat runs/model").await, "weights\n");
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn the_results_arrive_after_an_empty_battery() {
+    for waits in [false, true] {
+        let mut site = Site::of_one_server(&[]).await;
+        site.run(if waits { OCCUPY } else { "true" }).await;
+        let mut run = site.start("--out runs sh train.sh");
+        site.run(HANDED_OVER).await;
+
+        site.node("laptop").kill().await.unwrap();
+        run.kill().await.unwrap();
+        site.run("reached free; reached go; await ended").await;
+        site.node("laptop").start(None).await.unwrap();
+
+        let printed = site.run("gpuvine wait train >&2; cat runs/model; gpuvine logs train").await;
+        assert!(printed.ends_with("weights\nfirst\nlast\n"), "{printed}");
+    }
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn another_machine_reads_and_cancels_the_job_of_a_closed_laptop() {
+    let mut site = Site::of_one_server(&[]).await;
+    let run = site.start("sh train.sh");
+    site.run(HANDED_OVER).await;
+
+    site.signal_laptop(&run, Signal::STOP);
+    assert_eq!(site.run("on desktop logs train").await, "first\n");
+    site.run("on desktop cancel train; until_shows desktop train '\"state\":\"cancelled'").await;
+    site.signal_laptop(&run, Signal::CONT);
+
+    let (code, printed, told) = ending(run).await;
+    assert_eq!((code, &*printed), (143, "first\n"), "{told}");
+}
+
+#[deadline::test]
+async fn a_detached_job_goes_on_and_brings_its_results() {
+    let site = Site::of_one_server(&[]).await;
+    let run = site.start("--out runs sh train.sh");
+
+    has(&site.run("await started; gpuvine detach train").await, "detached");
+
+    let (code, _, told) = ending(run).await;
+    assert_eq!(code, 75, "{told}");
+    let printed = site.run("reached go; gpuvine wait train; cat runs/model; gpuvine logs train");
+    assert!(printed.await.ends_with("weights\nfirst\nlast\n"));
+}
+
+#[deadline::test]
+async fn a_key_detaches_the_job() {
+    let site = Site::of_one_server(&[]).await;
+    let mut window = Window::open(&site.desk).await;
+    window.types("gpuvine run -J train --out runs sh train.sh; echo code $?\n").await;
+    window.until(&["first"]).await;
+
+    // Before the key works at once, it works with Enter.
+    window.types("\x1d\n").await;
+
+    window.until(&["code 75"]).await;
+    has(&site.run("reached go; gpuvine wait train; cat runs/model").await, "weights");
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn input_arrives_whole_across_the_hand_over() {
+    let site = Site::of_one_server(&[]).await;
+    let mut run = site.start("cat");
+    let mut input = run.stdin.take().unwrap();
+    input.write_all(b"before\n").await.unwrap();
+    site.run(HANDED_OVER).await;
+
+    input.write_all(b"after\n").await.unwrap();
+    drop(input);
+
+    let (code, printed, told) = ending(run).await;
+    assert_eq!((code, &*printed), (0, "before\nafter\n"), "{told}");
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn signals_to_the_window_still_cancel_the_job() {
+    for signal in [Signal::INT, Signal::TERM, Signal::HUP, Signal::KILL] {
+        let site = Site::of_one_server(&[]).await;
+        let run = site.start("--retries 1 sh train.sh");
+        site.run(&format!("await started; {HANDED_OVER}")).await;
+
+        test_support::leftovers::signal(run.id().unwrap(), signal).unwrap();
+
+        site.run("until_shows alpha train '\"state\":\"cancelled'").await;
+    }
+}
+
+#[deadline::test]
+async fn a_retry_needs_no_detached_job() {
+    let script = "mkdir -p runs; [ -e runs/saved ] || { echo first; touch runs/saved; exit 1; }
+        echo second";
+    let site = Site::of_one_server(&[("twice.sh", script)]).await;
+
+    let (code, printed, told) = ending(site.start("--retries 1 --out runs sh twice.sh")).await;
+
+    assert_eq!((code, &*printed), (0, "first\nsecond\n"), "{told}");
+}
