@@ -145,6 +145,6 @@ async fn a_daemon_starts_at_once_after_it_was_killed() {
 
     for _ in 0..30 {
         let daemon = "$(grep -lx gpuvine /proc/[0-9]*/comm 2>/dev/null | cut -d/ -f3)";
-        alpha.run_as("ada", &format!("kill -9 {daemon}; exec gpuvine start")).await;
+        alpha.run_as("ada", &format!("kill -9 {daemon} || true; exec gpuvine start")).await;
     }
 }

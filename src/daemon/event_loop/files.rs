@@ -103,7 +103,10 @@ impl EventLoop {
     pub(super) fn planned(&self) -> Vec<Planned> {
         let is_meant = |record: &&JobRecord| {
             let is_own = record.copy_of.is_none() && self.node.replicas().is_home(record.spec.id);
-            record.spec.details().pipeline.is_some() && !record.state.is_ended() && is_own
+            // A laptop that hands a job over may be closed before it could take its list back.
+            let holders = &record.holders;
+            let stays = holders.is_empty() || holders.all().any(|node| node == self.node.id());
+            record.spec.details().pipeline.is_some() && !record.state.is_ended() && is_own && stays
         };
         let meant = self.node.jobs().iter().filter(is_meant);
         let planned = |record: &JobRecord| {

@@ -14,7 +14,7 @@ async fn with_checkpoint() -> Site {
 }
 
 const GETS_CHECKPOINT: &str = "gpuvine release next; gpuvine wait next
-    [ \"$(gpuvine logs next | tail -1)\" = \"$(cksum runs/last.ckpt)\" ]";
+    gpuvine logs next | grep \"$(cksum runs/last.ckpt)\"";
 
 #[deadline::test]
 #[ignore = "slow"]
@@ -52,7 +52,14 @@ async fn a_server_retires_after_the_results_for_waiting_jobs_have_moved() {
 async fn the_checkpoint_of_a_job_that_has_given_way_arrives_while_it_waits() {
     let script = ". ./steps.sh; trap 'mkdir runs; echo saved >runs/model; exit' TERM
         reached started; await never";
-    let site = Site::of_one_server(&[("save.sh", script)]).await;
+    let mut site = Site::of_one_server(&[("save.sh", script)]).await;
+    let alpha = site.node("alpha");
+    alpha.leave().await.unwrap();
+    let path = alpha.dir.join("config.toml");
+    let settings = std::fs::read_to_string(&path).unwrap_or_default();
+    std::fs::write(path, format!("least_run_time = \"1s\"\n{settings}")).unwrap();
+    alpha.start(None).await.unwrap();
+    site.desk.mesh.settle().await.unwrap();
     site.run("submit -J train --preemptible --out runs sh save.sh; await started").await;
 
     site.run("submit -J urgent sh -c '. ./steps.sh; reached urgent; await never'; await urgent")

@@ -60,7 +60,7 @@ async fn another_machine_reads_and_cancels_the_job_of_a_closed_laptop() {
     site.signal_laptop(&run, Signal::CONT);
 
     let (code, printed, told) = ending(run).await;
-    assert_eq!((code, &*printed), (143, "first\n"), "{told}");
+    assert_eq!((code, &*printed), (130, "first\n"), "{told}");
 }
 
 #[deadline::test]

@@ -27,7 +27,7 @@ async fn a_job_whose_home_cannot_store_its_checkpoint_fails_with_the_cause() {
         let told = site
             .run(&format!(
                 "on small submit -q -J {name} {options} --retries 1 --out runs sh big.sh
-                fails on small wait {name}; rm -rf runs; on small logs {name}"
+                fails on small wait {name} 2>/dev/null; rm -rf runs; on small logs {name}"
             ))
             .await;
         assert_eq!(told.matches("fresh").count(), 1, "{told}");

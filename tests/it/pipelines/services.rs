@@ -177,16 +177,13 @@ async fn a_service_whose_node_was_expelled_starts_from_the_users_copy() {
 #[deadline::test]
 #[ignore = "slow"]
 async fn a_replica_whose_engine_has_died_is_replaced() {
-    let launcher = "python3 -m http.server -b 127.0.0.1 $PORT & echo $! >engine; exec sleep 600";
-    let Some(desk) = Desk::with_python(&[("launch.sh", launcher)]).await else { return };
-    desk.run(&format!("{SERVE} -- sh launch.sh")).await;
-    let becomes = |state| format!("until gpuvine services | grep -qw {state}; do sleep 0.1; done");
-
-    desk.run(&format!("gpuvine exec db.0 -- sh -c 'kill $(cat engine)'; {}", becomes("starting")))
+    let files = [SERVER[0], SERVER[1], ("launch.sh", "sh db.sh & echo $! >engine; exec sleep 600")];
+    let Some(desk) = Desk::with_python(&files).await else { return };
+    desk.run(&format!("{SERVE} -- sh launch.sh; gpuvine exec db.0 -- sh -c 'kill $(cat engine)'"))
         .await;
 
-    let mut shell = desk.mesh.nodes[0].gpuvine(&["wait", "db.0"]);
-    assert!(!shell.output().await.unwrap().status.success());
-    desk.run(&becomes("ready")).await;
+    let called = desk.shell(ROWS).output().await.unwrap();
+
+    has(&crate::support::text(&called.stdout), "1 rows");
     desk.mesh.stop().await.unwrap();
 }
