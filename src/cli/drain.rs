@@ -9,6 +9,11 @@ use crate::api::client::Client;
 use crate::api::disk::{DiskItem, DiskKind, DiskQuery};
 use crate::api::{Code, Drain, NodeStatus, NodeView, messages};
 use crate::client::progress::{Notice, TRY_AGAIN};
+use crate::clock;
+use crate::model::time::Duration;
+
+/// A job gets no copy of its inputs while it waits for another job, which may never start.
+const COPIED_WITHIN: Duration = Duration::from_mins(30);
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -85,10 +90,11 @@ async fn until_empty(
     Ok(node)
 }
 
-/// Waits without a limit until other servers have the results that waiting jobs need of a node.
+/// Waits until other servers have the results that waiting jobs need of a node.
 async fn until_copied(node: &NodeView, client: &Client, printer: &Printer) -> Result<(), Failure> {
     let mut notice = Notice::new(printer, false);
     let takes_them = |it: &NodeView| it.state == NodeStatus::Serving && it.always_on == Some(true);
+    let until = clock::now() + COPIED_WITHIN;
     loop {
         let nodes = client.nodes().await?;
         if nodes.iter().any(|it| it.id == node.id && takes_them(it))
@@ -98,6 +104,11 @@ async fn until_copied(node: &NodeView, client: &Client, printer: &Printer) -> Re
         }
         let items = items_of(node, client).await.unwrap_or_default();
         let Some(jobs) = jobs_among(&items, is_needed_result) else { return Ok(()) };
+        if clock::now() >= until {
+            let told = format!("waiting jobs still need {} for the results of {jobs}", node.name);
+            let hint = "run this command again, or end those jobs: see `gpuvine jobs --all`";
+            return Err(Code::Failed.error(told).hint(hint).into());
+        }
         let what = || format!("waiting for a copy of what other jobs need: the results of {jobs}");
         notice.during(what, sleep(TRY_AGAIN)).await;
     }

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import plan
 from chain import SHAPES, elements_of
+from files import FOLDERS
 from options import JOBS
 from plan import HURRY, SERVERS, USERS, Drawing, Step
 from trainings import add_training
@@ -29,6 +30,9 @@ LAPTOP_ROLES = ["submit", "submit", "submit,admin", "node,submit,admin"]
 SERVER_ROLES = ["node", "node", "node,admin"]
 # Seconds without a network. The longer time is enough for an election.
 CUTS = ["3", "25", "25"]
+# From this seed on, plans wait for hand-overs, which take ten seconds each.
+FIRST_LASTING = 95_000
+LOSSES = ["lid", "battery", "detach"]
 
 
 def session(drawing, servers):
@@ -146,6 +150,28 @@ def add_inference(seed, steps):
     return [changed(it) if it.command in INFERRING else it for it in steps]
 
 
+def add_lasting(seed, steps):
+    """Adds a job that lasts. Each such `run` then loses its laptop or is detached."""
+    drawing = Drawing(f"lasting jobs of {seed}")
+    submissions = [at for at, step in enumerate(steps) if step.command in SUBMISSIONS]
+    position = drawing.choice(submissions or [len(steps) - 1])
+    out = drawing.choice([[], [f"--out={FOLDERS[0]}"], [f"--out={FOLDERS[0]}"]])
+    own = Step(steps[position].machine, "run", "w0", (*out, "gate", f"create:{FOLDERS[0]}/w0"))
+
+    lasting = []
+    for step in [*steps[: position + 1], own, *steps[position + 1 :]]:
+        lasting.append(step)
+        if step.command == "run" and "gate" in step.actions:
+            lasting.append(Step(step.machine, drawing.choice(LOSSES), step.target))
+
+    # A service or a session never ends by itself, and a flood ends jobs.
+    stays = any(it.command in ("serve", "session", "chain") or "flood" in str(it) for it in steps)
+    if not stays and any(SERVERS[1] in str(step) or "--nodes" in str(step) for step in steps):
+        position = drawing.random.randint(position + 3, len(lasting))
+        lasting.insert(position, Step(own.machine, "retire", drawing.choice(SERVERS)))
+    return lasting
+
+
 def draw(seed, commands):
     """The plan of a seed."""
     if seed >= plan.FIRST_CROWDED:
@@ -154,6 +180,7 @@ def draw(seed, commands):
     steps = add_hazards(seed, steps)
     steps = add_roles(seed, steps) if seed % 5 in (2, 3) else steps
     steps = add_training(seed, steps) if seed % 2 else steps
+    steps = add_lasting(seed, steps) if seed >= FIRST_LASTING else steps
     return add_inference(seed, steps) if seed % 3 else steps
 
 

@@ -185,7 +185,7 @@ TABLE = {
     "rejected at once": Excuse(COMMAND, "^submit: .* was rejected", causes.has_not_succeeded),
     "job has ended": Excuse(
         COMMAND,
-        r"^(hold|release|cancel|requeue|update|sync): .*(has succeeded|has failed|was cancelled|was rejected|has (already )?ended|does not run$)",
+        r"^(hold|release|cancel|requeue|update|sync|detach): .*(has succeeded|has failed|was cancelled|was rejected|has (already )?ended|does not run$)",
         causes.may_have_ended,
     ),
     "job has started": Excuse(
@@ -206,10 +206,11 @@ TABLE = {
         COMMAND, "^(pull|cp|ls|logs|wait|attach): .*removed", causes.files_were_given_up
     ),
     "files of a lost attempt": Excuse(COMMAND, "^pull: .*the job was lost", after_step("days")),
-    "attached job": Excuse(
-        COMMAND,
-        "^(attach|requeue): .*(belongs to a running|is not detached)",
-        lambda claim: claim.job.is_attached,
+    "job is not handed over yet": Excuse(
+        COMMAND, "^attach: .*belongs to a running", lambda claim: not claim.job.has_no_window
+    ),
+    "input cannot be repeated": Excuse(
+        COMMAND, "^requeue: .*is not detached", lambda claim: claim.job.step.command == "run"
     ),
     "earlier results come first": Excuse(
         COMMAND, "^pull: .*results of earlier jobs are downloaded first", causes.predecessors

@@ -33,6 +33,8 @@ class Job:
     # How often each command of the plan has concerned it, such as `cancel` or `close`.
     disturbances: Counter = field(default_factory=Counter)
     is_given_up: bool = False
+    # Whether its `run` has ended after a server had taken it. It is like a detached job then.
+    has_no_window: bool = False
     # Whether `pull` has brought its files into a project.
     is_pulled: bool = False
     # How gpuvine says that it has ended.
@@ -76,7 +78,8 @@ class Job:
     def is_attached(self):
         """Whether its command runs until the job has ended."""
         detaching = ("--detach", "--array")
-        return self.step.command == "run" and not any(map(self.step.values, detaching))
+        is_detached = self.has_no_window or any(map(self.step.values, detaching))
+        return self.step.command == "run" and not is_detached
 
     @property
     def is_fresh(self):

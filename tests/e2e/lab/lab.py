@@ -8,7 +8,7 @@ from pathlib import Path
 from crowd import Crowd
 from files import FLOOD, PLACES
 from machines import DISK, PATIENCE, Machines, soon
-from plan import HURRY, USERS
+from plan import HURRY, SERVERS, USERS
 from reference import Reference, make_project
 from witnesses import Witnesses
 
@@ -139,6 +139,9 @@ class Lab:
 
     def view(self, job, query=""):
         return self.machines.get(job.machine, f"jobs/{job.id}{query}")
+
+    def is_handed_over(self, job):
+        return self.view(job).get("home") in SERVERS
 
     def is_blocked(self, job):
         """Whether a job cannot start before a further step."""

@@ -161,10 +161,14 @@ class Machines(AgingMesh):
 
     def restart(self, name, signal_number):
         """Ends only the daemon of a machine, and starts it again."""
-        daemon, log = self.daemon(name), self.daemons[name]
+        daemon = self.daemon(name)
         daemon.send_signal(signal_number)
         assert soon(lambda: not daemon.is_running()), f"the daemon of {name} does not end"
-        (self.root / f"{name}-{daemon.pid}.log").write_text(log.stderr)
+        self.start_again(name)
+
+    def start_again(self, name):
+        log = self.daemons[name]
+        (self.root / f"{name}-{log.popen.pid}.log").write_text(log.stderr)
         self.up(name, *self.options[name], before=self.inside(name))
         self.until_connected(name)
 

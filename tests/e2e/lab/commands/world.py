@@ -60,9 +60,10 @@ def link(lab, step):
 
 
 def attached_jobs(lab, machine):
-    """The jobs of a laptop whose commands may still be running."""
+    """The jobs that still need their laptop and their command, because no server has them yet."""
     jobs = [job for job in lab.jobs.values() if job.is_attached and job.waited_at is None]
-    return [job for job in jobs if job.machine == machine]
+    jobs = [job for job in jobs if job.machine == machine]
+    return [job for job in jobs if not lab.machines.is_on(machine) or not lab.is_handed_over(job)]
 
 
 @command("roles", None, types=())
@@ -85,9 +86,13 @@ def close(lab, step):
     """The laptop is opened again for the next command on it."""
     if lab.machines.is_on(step.machine):
         lab.say(f"{step.machine} is switched off")
+        young = attached_jobs(lab, step.machine)
         lab.machines.close(step.machine)
-        for job in attached_jobs(lab, step.machine):
-            job.disturbances["close"] += 1
+        for job in lab.jobs.values():
+            if job in young:
+                job.disturbances["close"] += 1
+            elif job.is_attached and job.machine == step.machine and job.waited_at is None:
+                job.has_no_window = job.process.wait() == -signal.SIGKILL
         for session in lab.sessions.values():
             if session.machine == step.machine:
                 session.lose_commands()
