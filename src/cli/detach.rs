@@ -43,7 +43,9 @@ pub(super) async fn detach(
         Err(_) if is_on_its_way(&home.job(job).await?) => detached.await,
         Err(_) => {
             let told = format!("job {job} cannot be detached: its command does not hand it over");
-            return Err(Code::NotDetached.error(told).hint("if it is suspended, run `fg`").into());
+            let hint =
+                "if that command is suspended, run `fg`; if it is gone, the job goes on anyway";
+            return Err(Code::NotDetached.error(told).hint(hint).into());
         }
     };
     answer.map_err(|error| match error {

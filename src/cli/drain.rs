@@ -10,6 +10,7 @@ use crate::api::disk::{DiskItem, DiskKind, DiskQuery};
 use crate::api::{Code, Drain, NodeStatus, NodeView, messages};
 use crate::client::progress::{Notice, TRY_AGAIN};
 use crate::clock;
+use crate::model::compat::features::Release;
 use crate::model::time::Duration;
 
 /// A job gets no copy of its inputs while it waits for another job, which may never start.
@@ -97,13 +98,18 @@ async fn until_copied(node: &NodeView, client: &Client, printer: &Printer) -> Re
     let until = clock::now() + COPIED_WITHIN;
     loop {
         let nodes = client.nodes().await?;
-        if nodes.iter().any(|it| it.id == node.id && takes_them(it))
+        let is_up = |it: &NodeView| it.id == node.id && it.state.is_alive() && !takes_them(it);
+        if !nodes.iter().any(is_up)
             || !nodes.iter().any(takes_them)
+            || !client.has_only(Release::V0_5).await?
         {
             return Ok(());
         }
-        let items = items_of(node, client).await.unwrap_or_default();
-        let Some(jobs) = jobs_among(&items, is_needed_result) else { return Ok(()) };
+        let jobs = match items_of(node, client).await {
+            Some(items) => jobs_among(&items, is_needed_result),
+            None => Some("jobs that it has not named yet".into()),
+        };
+        let Some(jobs) = jobs else { return Ok(()) };
         if clock::now() >= until {
             let told = format!("waiting jobs still need {} for the results of {jobs}", node.name);
             let hint = "run this command again, or end those jobs: see `gpuvine jobs --all`";

@@ -397,7 +397,7 @@ fn repository_of(project: &Project) -> Option<PathBuf> {
 /// Whether a job may start at once, and only once on one node.
 fn needs_files_once(submit: &Submit) -> bool {
     let waits = submit.held || submit.begin.is_some() || !submit.after.is_empty();
-    let may_restart = submit.retries.is_some() || submit.contact_limit.is_some();
+    let may_restart = submit.may_restart();
     !submit.detached && submit.nodes.is_none_or(|nodes| nodes == 1) && !waits && !may_restart
 }
 

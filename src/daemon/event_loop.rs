@@ -11,6 +11,7 @@ mod network;
 mod preflight;
 mod servers;
 mod services;
+mod status;
 mod submission;
 mod trace;
 mod warnings;
@@ -31,24 +32,19 @@ use super::home::attachment::UserInput;
 use super::home::notifier::Notifier;
 use super::home::watchers::Watchers;
 use super::http::RemoteClient;
-use super::inbox::{Inbox, Request};
+use super::inbox::{Inbox, Request, Which};
 use super::links::Links;
 use super::mesh::diagnostics::Diagnostics;
 use super::mesh::member_filter::MemberFilter;
 use super::mesh::members::Members;
 use super::mesh::user_limits;
 use super::streams::Streams;
-use super::views;
 use super::watch::job_feed::ChangedJobs;
-use super::watch::node_counts::NodeCounts;
-use crate::api::admin::MemberStatus;
-use crate::api::{Status, messages};
+use crate::api::messages;
 use crate::auth::Expulsion;
 use crate::clock;
 use crate::core::executor::ledger;
 use crate::core::node::LaterEffect;
-use crate::core::node::snapshot::JobSnapshot;
-use crate::core::node::snapshot::Snapshot;
 use crate::core::node::{Effect, Input, Node};
 use crate::model::id::JobId;
 use crate::model::outbox::Outbox;
@@ -374,16 +370,6 @@ impl EventLoop {
         report.drained.is_some() && report.gpus.iter().all(|gpu| gpu.lease.is_none())
     }
 
-    /// The jobs of this home. With `all`, also those of other homes that run.
-    fn job_snapshots(&self, all: bool) -> Vec<JobSnapshot> {
-        let now = clock::now();
-        let mut jobs = self.node.job_snapshots(now);
-        if all {
-            jobs.extend(self.node.snapshot_of_nodes(now).jobs_of_others());
-        }
-        jobs
-    }
-
     fn on_request(&mut self, request: Request) {
         let now = clock::now();
         // Sending a reply fails if the caller is gone.
@@ -398,12 +384,7 @@ impl EventLoop {
                 self.with_core(|node, clocks, out| node.note_files((job, note), clocks, out));
             }
             Request::CopiedInputs(task, from, reply) => {
-                _ = reply.send(self.files_of(
-                    task.job,
-                    Some(task),
-                    super::inbox::Which::Inputs,
-                    from,
-                ));
+                _ = reply.send(self.files_of(task.job, Some(task), Which::Inputs, from));
             }
             Request::Starts { job, reply } => drop(reply.send(self.starts(job))),
             Request::KeeperOfEdits { job, reply } => _ = reply.send(self.keeper_of_edits(job)),
@@ -480,25 +461,6 @@ impl EventLoop {
             self.input(Input::Ledger(ledger::Input::NeverAccept(task.attempt_id(), home)));
         }
         trace
-    }
-
-    fn status(&self, now: Instant) -> Option<MemberStatus> {
-        let (up, notes) = (now.since(self.started), self.diagnostics.all());
-        let status = views::status(&self.mesh_of_member(now), self.mesh.clone(), up, notes)?;
-        let status = Status { metrics: self.metrics.clone(), ..status };
-        Some(MemberStatus { status, expelled: self.diagnostics.is_expelled() })
-    }
-
-    fn node_counts(&self, now: Instant) -> NodeCounts {
-        NodeCounts::new(&self.node, self.mesh_of_member(now), self.notifier.tries())
-    }
-
-    /// The mesh, without a controller if this node was expelled.
-    fn mesh_of_member(&self, now: Instant) -> Snapshot {
-        let mut snapshot = self.member_filter.with_expelled(self.node.snapshot(now));
-        // It believes that it leads a mesh of its own.
-        snapshot.controller.take_if(|_| self.diagnostics.is_expelled());
-        snapshot
     }
 
     /// Passes on the ledger's answer to an offer.

@@ -302,6 +302,7 @@ pub(crate) struct Starts {
     /// The task of the job's present attempt, and whether it runs or waits.
     pub(crate) task: TaskId,
     pub(crate) is_running: bool,
+    pub(crate) may_restart: bool,
     pub(crate) command: SharedSpec,
     /// The node on which the job was submitted, if it is detached.
     pub(crate) origin: Option<NodeId>,

@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 
 use super::{Attached, Client, ClientError, escape, lost, query};
 use crate::api::attach::Position;
-use crate::api::{JobView, Results};
+use crate::api::{JobView, Results, Submit};
 use crate::model::command_line::Details;
 
 /// `POST /v1/jobs/{job}/hand-over`
@@ -65,5 +65,12 @@ impl Client {
             path.push_str("&all_attempts=true");
         }
         path
+    }
+}
+
+impl Submit {
+    /// Whether the job may start again after a failure, or after the loss of its node.
+    pub(crate) const fn may_restart(&self) -> bool {
+        self.retries.is_some() || self.contact_limit.is_some()
     }
 }

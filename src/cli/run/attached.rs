@@ -3,7 +3,7 @@
 use tokio::time::timeout;
 
 use super::detached::Followers;
-use super::lasting::Lasting;
+use super::lasting::{Lasting, refuse_input};
 use super::output_files::OutputFiles;
 use super::session::Session;
 use crate::api::client::{Client, HandOver};
@@ -98,6 +98,7 @@ impl Attached {
             Some(scope) => scope == Scope::Named,
             None => !quiet && (files.is_some() || submit.nodes.is_some()),
         };
+        refuse_input(&submit).await?;
         let tells_written = !quiet && !asks_node && scope.is_none();
         submit.add_options(&TaskOptions { tells_written, ..TaskOptions::default() });
         let followers =
@@ -137,7 +138,7 @@ impl Attached {
             Some(never) = send_edits => match never {},
             never = Box::pin(lasting.run(&submit)) => match never {},
         };
-        lasting.finish().await;
+        lasting.finish(session.has_printed_all()).await;
         let job = lasting.job.borrow().as_ref().map(|job| job.id.clone());
         if let Some(job) = job.filter(|_| matches!(exit, Ok(Exit::Continues))) {
             followers.start(&job, globals, client, printer).await?;

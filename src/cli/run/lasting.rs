@@ -3,7 +3,7 @@
 
 use std::convert::Infallible;
 use std::future::pending;
-use std::io;
+use std::io::{self, IsTerminal as _};
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
@@ -12,11 +12,12 @@ use rustix::termios::{OptionalActions, SpecialCodeIndex, tcgetattr, tcgetpgrp, t
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use super::input::{Input, send};
+use super::input::{Input, send, stdin};
 use crate::api::attach::{self, Frame};
 use crate::api::client::{Client, ClientError, HandOver};
 use crate::api::{Code, JobView, Submit};
 use crate::cli::detach::detach;
+use crate::cli::exit::Failure;
 use crate::cli::output::Printer;
 use crate::client::progress::TRY_AGAIN;
 use crate::model::time::Duration;
@@ -31,6 +32,9 @@ const SUGGESTED_AFTER: Duration = Duration::from_mins(3);
 
 /// A pager in the same pipeline has set up the terminal by then.
 const KEY_WORKS_AFTER: Duration = Duration::from_secs(1);
+
+/// A pipe that stays empty for so long is probably only inherited.
+const INPUT_COMES_WITHIN: Duration = Duration::from_millis(500);
 
 /// Ctrl-], as in telnet.
 const DETACH_KEY: u8 = 0x1d;
@@ -53,10 +57,10 @@ pub(super) struct Lasting<'a> {
 impl Lasting<'_> {
     pub(super) async fn run(&self, submit: &Submit) -> Infallible {
         let Some(job) = until(self.job.clone(), |_| true).await else { return pending().await };
-        let may_restart = submit.retries.is_some() || submit.contact_limit.is_some();
+        let after = if submit.may_restart() { Duration::ZERO } else { LASTS_AFTER };
         let hand_over = async {
             let wanted = until(self.job.clone(), |job| job.details.is_to_detach);
-            let _ = timeout(if may_restart { Duration::ZERO } else { LASTS_AFTER }, wanted).await;
+            let _ = timeout(after, wanted).await;
             self.hand_over(&job).await;
         };
         let offer_key = async {
@@ -68,11 +72,15 @@ impl Lasting<'_> {
         pending().await
     }
 
-    /// Tells the daemon that this process will download no more results.
-    pub(super) async fn finish(&self) {
+    /// Tells the daemon that this process will download no more results, and the job's node whether
+    /// its user has seen all output.
+    pub(super) async fn finish(&self, has_printed_all: bool) {
         let job = self.job.borrow().clone().filter(|job| job.details.lasts);
         if let Some(job) = job.filter(|job| job.state.is_ended()) {
             let _ = timeout(TRY_AGAIN, self.client.hand_over(&job.id, &self.order)).await;
+            if has_printed_all {
+                let _ = timeout(TRY_AGAIN, self.client.confirm_job(&job, true)).await;
+            }
         }
     }
 
@@ -80,6 +88,8 @@ impl Lasting<'_> {
         // The daemon finds in the index whether this process is still there.
         self.download.inspect(|download| download.postpone(job));
         loop {
+            // A daemon that has just started again would not know the servers.
+            while self.client.waits_for_nodes().await.unwrap_or(false) {}
             match self.client.hand_over(&job.id, &self.order).await {
                 Ok(job) => {
                     let warnings = job.warnings.iter().flatten().filter(|_| !job.state.is_ended());
@@ -200,5 +210,19 @@ impl LineEnd {
 impl Drop for LineEnd {
     fn drop(&mut self) {
         Self::replace(self.before);
+    }
+}
+
+/// Refuses input for a job that may start again, because that job would silently get none.
+pub(super) async fn refuse_input(submit: &Submit) -> Result<(), Failure> {
+    if !submit.may_restart() || io::stdin().is_terminal() {
+        return Ok(());
+    }
+    match timeout(INPUT_COMES_WITHIN, stdin().recv()).await {
+        Ok(Some(_)) => {
+            Err(Failure::usage("a job that may start again cannot read its input twice")
+                .hint("put the input into a file of the project, or add `</dev/null`"))
+        }
+        _ => Ok(()),
     }
 }

@@ -1,5 +1,6 @@
 //! An attached job: its output, the user's input, Ctrl-C, and restarts of the daemon.
 
+mod leaving;
 mod news;
 mod ranks;
 mod reconnect;
@@ -181,7 +182,7 @@ impl<'a> Session<'a> {
     /// Submits a job and follows it to its end, while these ports are forwarded. Then gets its
     /// results, if any are wanted.
     pub(super) async fn run(
-        mut self,
+        &mut self,
         submit: &Submit,
         ports: Vec<Ports>,
         results: Option<&Returning>,
@@ -233,7 +234,7 @@ impl<'a> Session<'a> {
         if let (Err(failure), true) = (&followed, self.files.is_background) {
             self.message(&failure.error.message);
         }
-        Ok((followed?, self.has_printed_all && !self.incomplete))
+        Ok((followed?, self.has_printed_all()))
     }
 
     async fn follow(&mut self, mut stream: Attached, mut input: Input) -> Result<Exit, Failure> {
@@ -306,9 +307,9 @@ impl<'a> Session<'a> {
                 biased;
                 printed = self.printing.next(), if self.printing.is_full() || ended.is_some() => {
                     match (printed, &ended) {
-                        // The exit code of SIGPIPE, e.g. in `yes | head`. The daemon cancels the
-                        // job.
+                        // The exit code of SIGPIPE, e.g. in `yes | head`.
                         (Err(error), _) if error.kind() == ErrorKind::BrokenPipe => {
+                            Box::pin(self.cancel_if_lasting()).await;
                             return Ok(End::Done(Exit::Task(128 + 13)));
                         }
                         (Err(error), _) => return Err(error.into()),

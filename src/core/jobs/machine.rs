@@ -366,9 +366,10 @@ impl Jobs {
     }
 
     /// The job of a task, if the task is its latest attempt. Late events of earlier attempts are
-    /// ignored.
+    /// ignored, and so are those from the time when this node was the home of a copy.
     fn entry(&mut self, task: TaskId) -> Option<&mut Entry> {
-        self.jobs.get_mut(&task.job).map(Box::as_mut).filter(|entry| entry.record.task() == task)
+        let entry = self.jobs.get_mut(&task.job).map(Box::as_mut);
+        entry.filter(|entry| entry.record.task() == task && entry.record.copy_of.is_none())
     }
 
     fn set_due(&mut self, job: JobId, at: Option<Instant>) {

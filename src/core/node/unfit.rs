@@ -141,14 +141,18 @@ impl Node {
         Some(Mismatch { requirements, exclusion, refusal: Some((grant.clone(), refusal)) })
     }
 
-    /// The end of a temporary node, if a batch would probably be lost then.
+    /// The end of a temporary node, if a batch would probably be lost then and has another node.
     fn cut_off_at(&self, record: &JobRecord, grant: &Grant, at: WallTime) -> Option<WallTime> {
         let spec = &record.spec;
         let goes_on = spec.leaves_lost_nodes() || spec.is_preemptible() || spec.service().is_some();
         let expected = self.jobs.expected_time(spec.batch.as_ref().filter(|_| !goes_on)?);
         let ends_at = self.directory.platforms().of(grant.node)?.stay?.ends_at?;
         let left = Duration::from_millis(ends_at.0.saturating_sub(at.0));
-        (expected > left).then_some(ends_at)
+        let (terms, excluded) = (self.job_terms(spec), self.jobs.excluded(spec.id));
+        let is_open = |other: &Report| {
+            other.node != grant.node && !excluded.contains(&other.node) && terms.could_run_on(other)
+        };
+        (expected > left && self.directory.alive().any(is_open)).then_some(ends_at)
     }
 
     fn restrict(

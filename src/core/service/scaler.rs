@@ -25,8 +25,9 @@ const RESTART: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_min
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 
 /// A replica that was ready has so long to become ready again. Its launcher may have outlived its
-/// engine, and requests wait meanwhile.
-const READY_AGAIN_WITHIN: Duration = Duration::from_mins(1);
+/// engine, and requests wait meanwhile. A longer `--start-timeout` gives it this part of that.
+const READY_AGAIN_SECS: u64 = 60;
+const READY_AGAIN_PART: u64 = 20;
 
 /// A node refuses a replica while another one has its port or its data. For this long after one
 /// has ended, such refusals are outdated; and the least time between two new requests because of
@@ -168,6 +169,7 @@ impl Scaler {
     /// The record of the version with what its replicas have shown. Closes those that are late.
     fn judge(&mut self, Facts { service, now, .. }: &Facts<'_>) -> Service {
         let mut service = Service::clone(service);
+        let again_secs = READY_AGAIN_SECS.max(service.spec.start_secs / READY_AGAIN_PART);
         let has_seen_all = service.failures() == self.failures.0;
         for replica in self.replicas.values_mut().filter(|replica| replica.is_open()) {
             let age = now.since(replica.since);
@@ -179,7 +181,7 @@ impl Scaler {
                     service.failure = None;
                 }
             } else if age.as_secs() >= service.spec.start_secs
-                || replica.was_ready && age >= READY_AGAIN_WITHIN
+                || replica.was_ready && age.as_secs() >= again_secs
             {
                 replica.is_closing = true;
                 service.fail(replica.index, Cause::NotReady);

@@ -253,6 +253,7 @@ impl EventLoop {
                 JobState::Waiting { .. } => false,
                 _ => return None,
             },
+            may_restart: record.spec.may_restart(),
             files: command.files.as_ref()?.manifest,
             latest: command.carried.as_ref()?.latest,
             command,

@@ -248,6 +248,7 @@ impl EventLoop {
         self.announce_packages(job);
         self.follow_preflights(job);
         self.end_input_if_detached(job);
+        self.keep_output_if_lasting(job);
         self.notifier.on_changed(job, &self.node);
         let record = self.node.jobs().find(job);
         if record.is_none_or(|record| record.spec.details().pipeline.is_some()) {
@@ -351,9 +352,16 @@ impl EventLoop {
                 let record = self.node.jobs().find(job);
                 // Only the first of several tasks gets the input.
                 let is_alone = |record: &JobRecord| record.spec.detached || record.spec.is_part();
+                // A command would take the end of a part of its input for the end of the whole.
+                let has_plain_input = |record: &JobRecord| {
+                    record.spec.task.as_ref().is_some_and(|task| !task.terminal)
+                        && !record.spec.is_part()
+                };
                 let attachment = match record {
                     Some(record) if is_alone(record) => Attachment::detached(),
-                    Some(record) if record.is_lasting() => Attachment::lasting(),
+                    Some(record) if record.is_lasting() || has_plain_input(record) => {
+                        Attachment::lasting()
+                    }
                     _ => Attachment::awaited(),
                 };
                 self.start_home(job, attachment)

@@ -1,9 +1,12 @@
 //! Gives holders to attached jobs that last, and takes the input of their windows.
 
 use super::EventLoop;
+use crate::core::jobs::JobState;
+use crate::daemon::files::ToStage;
 use crate::daemon::home::Order;
 use crate::daemon::inbox::{Lasting, Safety};
 use crate::model::id::JobId;
+use crate::spawn;
 
 impl EventLoop {
     pub(super) fn on_lasting(&mut self, request: Lasting) {
@@ -36,6 +39,22 @@ impl EventLoop {
         let order = (job, holders, lends_files);
         self.with_core(|node, clocks, out| node.begin_lasting(order, clocks, out));
         Some(safety)
+    }
+
+    /// The node of an attached job expects that its user has seen its output.
+    pub(super) fn keep_output_if_lasting(&self, job: JobId) {
+        let Some(record) = self.node.jobs().find(job) else { return };
+        let JobState::Running { place, connected: true, .. } = &record.state else { return };
+        let is_watched = record.spec.task.as_ref().is_some_and(|task| task.watched);
+        if is_watched && record.spec.origin.is_some() && record.copy_of.is_none() {
+            let (executor, node) = (self.streams.executor.clone(), place.node);
+            let keep = ToStage::KeepOutput(record.task(), record.spec.task_secret());
+            spawn::task(async move {
+                if let Ok((_, writer)) = executor.ask_stage(node, &keep).await {
+                    writer.close().await;
+                }
+            });
+        }
     }
 
     /// A command that reads its input to the end would otherwise never end.

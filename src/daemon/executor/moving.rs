@@ -4,7 +4,6 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -34,6 +33,14 @@ const NO_ROOM: &str = "the files that --out did not name stayed on the job's tem
 /// The most bytes that such files may add to the results after a signal. The node may be killed at
 /// any moment then, so larger ones follow when the results are safe.
 const UNNAMED_IN_A_HURRY: u64 = 100 << 20;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Haste {
+    None,
+    Signalled,
+    /// The home has the results already.
+    Over,
+}
 
 /// The answer to [`MoveStep::Begin`].
 #[derive(Debug, Serialize, Deserialize)]
@@ -84,18 +91,16 @@ impl Executor {
                 return Ok(());
             }
             MoveStep::Work(room) | MoveStep::Rest(room) => {
-                let is_rest = matches!(step, MoveStep::Rest(_));
-                let is_in_hurry = !is_rest
-                    && self.launcher.departure.as_ref().is_some_and(Departure::is_signalled);
+                let is_in_hurry =
+                    self.launcher.departure.as_ref().is_some_and(Departure::is_signalled);
+                let haste = match step {
+                    MoveStep::Rest(_) => Haste::Over,
+                    _ if is_in_hurry => Haste::Signalled,
+                    _ => Haste::None,
+                };
                 let collect = move || {
-                    let Some(folder) = WorkFolder::open(path.clone(), None)? else {
-                        return Ok(Ok(None));
-                    };
-                    let mut source = Source::changes_in(folder);
-                    // The first step has sent links among the results as files, and so they stay.
-                    source.follows = is_rest;
-                    let haste = (room, is_in_hurry);
-                    Ok(offer_work((&path, source), &record.keeping, haste, go_on, lanes.files))
+                    let Some(folder) = WorkFolder::open(path, None)? else { return Ok(Ok(None)) };
+                    Ok(offer_work(folder, &record.keeping, (room, haste), go_on, lanes.files))
                 };
                 telling(&mut ends.1, &tell, lanes.collecting.run(collect)).await?
             }
@@ -133,14 +138,16 @@ impl Executor {
 /// All that a task has written, or only its results if the rest would take more than half of the
 /// home's room, or would delay the results of a node that is in a hurry. Blocks.
 fn offer_work(
-    (task, mut source): (&Path, Source),
+    folder: WorkFolder,
     keeping: &Keeping,
-    (room, is_in_hurry): (u64, bool),
+    (room, haste): (u64, Haste),
     go_on: impl FnMut(u64) -> bool,
     disk: Lane,
 ) -> Result<Offered, CollectError> {
+    let task = folder.path.clone();
+    let mut source = Source::changes_in(folder);
     let mut most_bytes = room / 2;
-    if is_in_hurry && keeping.wanted.is_some() {
+    if haste == Haste::Signalled && keeping.wanted.is_some() {
         let named = source.find(&results(keeping)?)?;
         most_bytes = most_bytes.min(named.bytes.saturating_add(UNNAMED_IN_A_HURRY));
     }
@@ -149,6 +156,7 @@ fn offer_work(
         Ok(all) if all.bytes <= most_bytes => all,
         // Nothing says which of the files are results.
         all if keeping.has_unlisted_results => all?,
+        _ if haste == Haste::Over => return Err(io::Error::other(NO_ROOM).into()),
         Ok(_) | Err(CollectError::TooMany) => {
             // A link among the results may lead to a file that stays behind.
             source.follows = true;
@@ -161,8 +169,8 @@ fn offer_work(
 
     let manifest = source.read(&mut found, go_on)?;
     let left_out = found.left_out();
-    if !left_out.is_empty() || source.follows {
-        ChangeRecord::LeftOut.save(task, &left_out)?;
+    if !left_out.is_empty() || haste == Haste::Over {
+        ChangeRecord::LeftOut.save(&task, &left_out)?;
     }
     Ok(Some(source.serve(found, manifest, disk)))
 }

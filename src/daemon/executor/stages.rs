@@ -14,6 +14,7 @@ use crate::model::compat::folder_id::FolderId;
 use crate::model::folder::FromFolder;
 use crate::model::id::{JobId, NodeId};
 use crate::model::pipeline::Plan;
+use crate::model::replica::TaskHome;
 use crate::model::results::Wanted;
 use crate::model::signed::Signed;
 use crate::model::task::{Outcome, TaskId};
@@ -75,6 +76,16 @@ impl Executor {
             ToStage::CopiedInputs(task) => {
                 let ask = |reply| Request::CopiedInputs(task, caller.node, reply);
                 ends.1.message(&self.launcher.inbox.ask(ask).await.flatten()).await
+            }
+            ToStage::KeepOutput(task, secret) => {
+                let home = TaskHome { node: caller.node, epoch: 0, secret };
+                if let Some(local) = self.find(task).await?
+                    && local.home.lock().has_successor(&home)
+                    && local.progress.borrow().ended.is_none()
+                {
+                    local.keeping.lock().owed.output = true;
+                }
+                Ok(())
             }
             ToStage::Renew(stages) => Ok(self.note_needs(caller.node, stages).await?),
             // The nodes that hold a job have its plan, too.

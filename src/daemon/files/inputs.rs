@@ -64,6 +64,9 @@ pub(crate) enum ToStage {
     /// From the node of a task to its home. Answered by the manifest of the home's copy of the
     /// task's inputs, if it has one.
     CopiedInputs(TaskId),
+    /// From the home of a running task, with its secret: its user may miss its output, so the node
+    /// keeps that as it does for a detached job. Nothing answers.
+    KeepOutput(TaskId, u64),
 }
 
 /// The steps in which an ended task moves to its home, each on a stream of its own.
@@ -77,7 +80,7 @@ pub(crate) enum MoveStep {
     Records,
     /// The home has stored all of it.
     Done,
-    /// Like [`Self::Work`], after the results are safe: also what a hurry has left out.
+    /// Like [`Self::Work`], for a second move after the results are safe: all files, or none.
     Rest(u64),
 }
 

@@ -11,8 +11,8 @@ use crate::spawn;
 pub(crate) const PIECES_MAX: usize = 4;
 
 /// How long an attached job waits for its user after a restart of this daemon: longer than
-/// `gpuvine run` tries to reconnect. Then a job that has not started ends. A task's input is
-/// closed, because a task that reads its input to the end would never end.
+/// `gpuvine run` tries to reconnect. Then a job that has not started ends. The input of a
+/// terminal is closed, which ends a shell.
 pub(crate) const RECONNECT_WITHIN: Duration = Duration::from_secs(90);
 
 /// The user who watches a job.

@@ -131,7 +131,8 @@ impl Editing<'_> {
         };
         let change = Change::Edits { manifest, running: self.starts.running(), edits };
         // A later home could not start the job if its record named edits that no holder has.
-        if !record(self.files, self.job, &change, false).await?.ok_or_else(is_starting)? {
+        let only_here = self.starts.is_running && !self.starts.may_restart;
+        if !record(self.files, self.job, &change, only_here).await?.ok_or_else(is_starting)? {
             let why = "no other node that stores the job has room for them, or answers";
             return Err(FetchError::Refused(why.into()));
         }

@@ -16,13 +16,16 @@ use crate::model::replica::TaskHome;
 use crate::model::results::FilesNote;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
-use crate::runtime::{Arriving, Keeping, Owed, Record, ResultsState, WorkPlace};
+use crate::runtime::{Arriving, Keeping, Owed, Record, ResultsState};
 use crate::wire::stream::{Ends, StreamError, split};
 use crate::{clock, spawn};
 
 /// How long a transfer waits before each further try. A try that brings more bytes does not count.
 const PAUSES: [Duration; 3] =
     [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(4)];
+
+/// The step that asks for what a task has written, with the room of this node.
+type WorkStep = fn(u64) -> MoveStep;
 
 /// A task on a temporary node.
 #[derive(Clone, Debug)]
@@ -48,10 +51,22 @@ impl OnTemporary {
         if launcher.files.archived(self.task).await?.is_some() {
             return Ok(());
         }
-        let files = launcher.files.clone();
-        let task = self.task;
-        let arriving = launcher.files.disk.run(move || files.expect(task)).await?;
-        let copied = self.copy(&streams, arriving.clone()).await;
+        // The results are safe before the second move, which replaces the first one.
+        if !self.copy_anew(&streams, MoveStep::Work).await?
+            && !self.copy_anew(&streams, MoveStep::Rest).await.unwrap_or(false)
+        {
+            launcher.inbox.tell(Request::Note(self.task.job, FilesNote::LostUnnamed)).await;
+        }
+        let (job_files, files) = (launcher.job_files.clone(), launcher.files.clone());
+        spawn::task(async move { job_files.seal(self.task, &files).await });
+        Ok(())
+    }
+
+    /// Returns whether the files that `--out` has not named have come too.
+    async fn copy_anew(&self, streams: &Streams, step: WorkStep) -> Result<bool, FetchError> {
+        let (files, task) = (streams.executor.launcher.files.clone(), self.task);
+        let arriving = files.disk.clone().run(move || files.expect(task)).await?;
+        let copied = self.copy(streams, arriving.clone(), step).await;
         if copied.is_err() {
             spawn::blocking(move || arriving.discard()).await.map_err(io::Error::other)?;
         }
@@ -72,63 +87,36 @@ impl OnTemporary {
         });
     }
 
-    async fn copy(&self, streams: &Streams, arriving: Arriving) -> Result<(), FetchError> {
+    async fn copy(
+        &self,
+        streams: &Streams,
+        arriving: Arriving,
+        step: WorkStep,
+    ) -> Result<bool, FetchError> {
         let launcher = &streams.executor.launcher;
         let mut ends = self.ask(streams, MoveStep::Begin).await?;
         let summary: Result<Summary, String> = in_time(ends.0.message()).await?;
-        let Summary { record, outputs, work: place } = summary.map_err(FetchError::Refused)?;
+        let Summary { record, outputs, work } = summary.map_err(FetchError::Refused)?;
         drop(ends);
 
         let disk = launcher.job_files.folders.of(self.node, &self.whose.0).files;
         let folder = arriving.clone();
         let open = move || {
             outputs.as_ref().map_or(Ok(()), |outputs| folder.write_outputs(outputs))?;
-            let work = place.map(|place| folder.work(place)).transpose()?;
+            let work = work.map(|place| folder.work(place)).transpose()?;
             Ok((work, folder.records()?, folder.room()?))
         };
         let (work, records, room) = disk.run(open).await?;
-        let work = work.map(|work| (MoveStep::Work(room), work, Selection::everything()));
+        let work = work.map(|work| (step(room), work, Selection::everything()));
         let records = (MoveStep::Records, records, moved_records()?);
         for (step, folder, selection) in work.into_iter().chain([records]) {
             let destination = Destination::new(folder, selection);
             self.fetch_patiently(streams, step, (&destination, &arriving), &disk).await?;
         }
-        let lacks_unnamed = || {
-            let folder = arriving.clone();
-            disk.run(move || Ok(folder.lacks_unnamed()))
-        };
-        if let Some(place) = place
-            && lacks_unnamed().await?
-        {
-            if let Err(error) = self.copy_rest(streams, (&arriving, place, room), &disk).await {
-                tracing::warn!(task = %self.task, %error, "cannot get all files of a task");
-            }
-            if lacks_unnamed().await? {
-                launcher.inbox.tell(Request::Note(self.task.job, FilesNote::LostUnnamed)).await;
-            }
-        }
-        launcher.files.take_in(arriving, self.own_record(record, streams.me)).await?;
-
-        let (job_files, files, task) =
-            (launcher.job_files.clone(), launcher.files.clone(), self.task);
-        spawn::task(async move { job_files.seal(task, &files).await });
-        Ok(())
-    }
-
-    /// Gets the files that `--out` has not named, for as long as the temporary node lives.
-    async fn copy_rest(
-        &self,
-        streams: &Streams,
-        (arriving, place, room): (&Arriving, WorkPlace, u64),
-        disk: &Lane,
-    ) -> Result<(), FetchError> {
         let folder = arriving.clone();
-        let open = move || Ok((folder.work(place)?, folder.records()?));
-        let (work, records) = disk.run(open).await?;
-        let work = Destination::new(work, Selection::everything());
-        self.fetch(streams, MoveStep::Rest(room), &work, disk).await?;
-        let records = Destination::new(records, moved_records()?);
-        self.fetch(streams, MoveStep::Records, &records, disk).await
+        let lacks_unnamed = disk.run(move || Ok(folder.lacks_unnamed())).await?;
+        launcher.files.take_in(arriving, self.own_record(record, streams.me)).await?;
+        Ok(!lacks_unnamed)
     }
 
     /// The record for the archive of this node. The other node decides neither whose the files are

@@ -189,7 +189,9 @@ async fn show(
             frame = pieces.next(), if more => match frame {
                 Some(frame) => frame,
                 // The client reconnects, and gets the rest from a viewer.
-                None if pieces.is_of_stream && !pieces.has_had_all(&changes.borrow()) => return true,
+                None if pieces.is_of_stream && !pieces.has_had_all(&changes.borrow()) => {
+                    return true;
+                }
                 None => {
                     more = false;
                     continue;

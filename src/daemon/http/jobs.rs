@@ -365,7 +365,7 @@ pub(super) async fn submit(
     // The tasks of a job over several nodes have to reach their home, also while nobody reads their
     // output. So that has a stream of its own, which also follows them if all start again.
     // The same goes for a job that may start again.
-    let may_restart = submit.retries.is_some() || submit.contact_limit.is_some();
+    let may_restart = submit.may_restart();
     let results = match submit.options().results {
         Some(ResultFiles::Named(wanted)) => Some(wanted),
         _ => None,

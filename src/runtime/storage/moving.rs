@@ -74,7 +74,7 @@ impl Arriving {
         let mut folder = self.0.join(WORK);
         if place == WorkPlace::Project {
             folder = Project::place(&folder);
-            make_dir(&folder).or_else(|error| if folder.is_dir() { Ok(()) } else { Err(error) })?;
+            make_dir(&folder)?;
         }
         Ok(File::open(folder)?.into())
     }

@@ -22,8 +22,8 @@ impl Supervisor<'_> {
         self.interrupt(&told, Outcome::shut_down(why, self.start.command.grace_secs().is_some()));
     }
 
-    /// The outcome, unless a shutdown has ended the installation. The job has done nothing then, and
-    /// may move. Slurm signals all processes, so the installation may end before this one is told.
+    /// The outcome, unless a shutdown has ended the installation. The job has done nothing then,
+    /// and may move. Slurm signals all processes, so the installation may be the first to end.
     pub(super) fn unless_unprepared(&mut self, outcome: Outcome) -> Outcome {
         let is_signalled = outcome == Outcome::Signaled { signal: Signal::TERM.as_raw() };
         let is_shut_down = self.is_shut_down || self.terminated_at.is_some();

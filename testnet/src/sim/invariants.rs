@@ -127,6 +127,8 @@ pub(crate) enum Fact<'a> {
     Released { job: JobId },
     /// An admin has reserved a GPU for a user without jobs.
     Reserved { gpu: &'a GpuUuid, until: Instant },
+    /// The time at which the next process starts.
+    Now(Instant),
     /// A task's process has started.
     Started { machine: usize, task: TaskId, gpus: &'a [&'a Gpu], share_bytes: Option<u64> },
     /// A task is told to give way.

@@ -18,6 +18,9 @@ use super::options::Fault;
 use super::world::World;
 use super::world::folders::REMIND_EVERY;
 
+/// A fault lends a machine for less than this, also across the end of the faults.
+const LENT_FOR: Duration = Duration::from_secs(7);
+
 /// How often to check whether the mesh has recovered.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
@@ -363,6 +366,10 @@ impl World {
             if !self.wait_for_rest(self.options.calm, "comes_to_rest") {
                 return;
             }
+        }
+        let is_lent = |at: Instant| self.now.since(at) < LENT_FOR;
+        if self.machines.iter().any(|machine| machine.hid_gpus_at.is_some_and(is_lent)) {
+            self.run(LENT_FOR);
         }
         let need = Need { gpus: 1, ..Need::default() };
         if !self.present().any(|(index, here)| here.could_fill(&need) && self.rights(index).node) {

@@ -72,8 +72,9 @@ async fn a_detached_job_goes_on_and_brings_its_results() {
 
     let (code, _, told) = ending(run).await;
     assert_eq!(code, 75, "{told}");
-    let printed = site.run("reached go; gpuvine wait train; cat runs/model; gpuvine logs train");
-    assert!(printed.await.ends_with("weights\nfirst\nlast\n"));
+    site.run("reached go; gpuvine wait train").await;
+    site.run("until gpuvine disk | grep -q 'unread output'; do sleep 0.1; done").await;
+    assert_eq!(site.run("cat runs/model; gpuvine logs train").await, "weights\nfirst\nlast\n");
 }
 
 #[deadline::test]
@@ -129,4 +130,11 @@ async fn a_retry_needs_no_detached_job() {
     let (code, printed, told) = ending(site.start("--retries 1 --out runs sh twice.sh")).await;
 
     assert_eq!((code, &*printed), (0, "first\nsecond\n"), "{told}");
+}
+
+#[deadline::test]
+async fn input_for_a_job_that_may_start_again_is_refused() {
+    let site = Site::of_one_server(&[]).await;
+
+    has(&site.run("echo list | fails gpuvine run --retries 1 cat").await, "its input twice");
 }

@@ -110,18 +110,3 @@ async fn jobs_go_on_beside_a_free_gpu_after_two_pods_have_left() {
     lab.run("on server release own; on server wait own").await;
     has(&lab.run("! gpuvine wait bound").await, "its temporary node is gone");
 }
-
-#[deadline::test]
-async fn large_files_without_a_name_do_not_delay_the_last_checkpoint() {
-    let mut lab = Lab::new(GPU).await;
-    let started = lab.fifo("started");
-    let job = "sh -c \"truncate -s 101M scratch; exec sh train.sh $ROOT/started\"";
-    lab.run(&format!("on server drain; gpuvine submit -q -J train --out runs {job}")).await;
-    lab.add_pod("pod", &[]).await;
-    started.written().await;
-
-    lab.stop_pod().await;
-
-    assert_eq!(lab.run("quietly pull train; cat runs/saved").await, "saved on pod\n");
-    has(&lab.run("! gpuvine cp train:scratch .").await, "stayed on the job's temporary node");
-}

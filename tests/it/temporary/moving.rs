@@ -59,6 +59,22 @@ async fn large_files_beside_the_results_follow_them() {
 
     let told = lab.run("gpuvine wait train || true; gpuvine cp train:large .; wc -c large").await;
     assert!(told.contains("110000000 large") && !told.contains("are lost"), "{told}");
+    assert_eq!(lab.run("quietly pull train; cat runs/saved").await, "saved on pod\n");
+}
+
+#[deadline::test]
+async fn files_for_which_the_home_has_no_room_are_named_as_lost() {
+    let mut lab = Lab::new("cpu").await;
+    lab.add_pod("pod", &[]).await;
+
+    let told = lab
+        .run(
+            "gpuvine submit -q -J train --out runs sh -c 'mkdir runs; date >runs/a; truncate -s 1T big'
+            gpuvine wait train",
+        )
+        .await;
+
+    has(&told, "files that --out did not name are lost");
 }
 
 #[deadline::test]

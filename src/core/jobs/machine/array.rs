@@ -264,7 +264,7 @@ impl Jobs {
             // The copy of a large project would make each element look long.
             let time = prepared.map_or(leased, |prepared| now.since(prepared).min(leased));
             of_array.pace = Some(Pace { elements: ran, time });
-            of_array.longest = of_array.longest.max(leased / ran);
+            of_array.longest = of_array.longest.max(time / ran);
         }
         entry.record.settle(record, lacks_results);
         self.update_avoided(array, now, out);

@@ -6,12 +6,11 @@ use tokio::time::timeout;
 use crate::api::json::Json;
 use crate::api::{ApiError, Code, JobReason, JobView, messages};
 use crate::core::jobs::Input;
-use crate::core::node::snapshot::{JobSnapshot, JobStatus, NodeSnapshot};
-use crate::daemon::home::inputs::is_borrower;
+use crate::core::node::snapshot::{JobSnapshot, JobStatus};
+use crate::daemon::home::inputs::{is_borrower, knows_copies};
 use crate::daemon::http::{Api, stopping};
 use crate::daemon::inbox::{Lasting, Request, Safety, Submitted};
 use crate::daemon::views;
-use crate::model::compat::features::Feature;
 use crate::model::time::Duration;
 
 /// How long the answer to a submission waits for that of the controller.
@@ -99,8 +98,7 @@ async fn until_inputs_are_copied(
     changes.borrow().details().pipeline.as_ref()?;
     let command = api.ask(|reply| Request::Lasting(Lasting::Command(job, reply))).await.ok()??;
     let mesh = api.ask(Request::Snapshot).await.ok()?;
-    let copies = |node: &NodeSnapshot| node.report().supports(Feature::LastingJobs);
-    if !is_borrower(&command, &mesh) || !mesh.nodes.values().all(copies) {
+    if !is_borrower(&command, &mesh) || !knows_copies(&mesh) {
         return None;
     }
     let is_settled = |job: &JobSnapshot| {

@@ -320,7 +320,7 @@ fn start_options(submit: &Submit, after: Vec<After>) -> Result<StartOptions, Api
             format!("--grace can be {} minutes at most, not {secs} s", GRACE_SECS_MAX / 60);
         return Err(Code::BadRequest.error(message));
     }
-    let may_restart = submit.retries.is_some() || submit.contact_limit.is_some();
+    let may_restart = submit.may_restart();
     if !submit.detached && (grace.is_some() || may_restart && submit.stdin) {
         let message = "only a job without input can start again, and only a detached one gives way";
         return Err(Code::NotDetached.error(message).hint("add `-d`"));

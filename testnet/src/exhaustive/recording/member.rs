@@ -1,6 +1,8 @@
 //! A node in the model of records: its register, its jobs, its disk, and a simple model of the
 //! daemon between them.
 
+mod sending;
+
 use gpuvine::core::jobs::register::Register;
 use gpuvine::core::jobs::replicas::{self, HOLDERS, Replicas};
 use gpuvine::core::jobs::{self, JobRecord, JobSpec, JobState, Jobs};
@@ -17,8 +19,8 @@ use super::job::{JOB, executor, number_of, place, spec};
 use super::packet::Packet;
 use super::rules::Write;
 use super::{
-    ALONE, ATTEMPTS, CONFLICT, HOMES, Limits, MOVED, NODES, RECALLED, REPLACED, RETURNED, Sabotage,
-    TAKEN_BACK, TAKEN_OVER,
+    ALONE, ATTEMPTS, HOMES, Limits, MOVED, NODES, RECALLED, REPLACED, Sabotage, TAKEN_BACK,
+    TAKEN_OVER,
 };
 use crate::exhaustive::checker::{Sights, broken};
 use crate::exhaustive::pool::Pool;
@@ -457,59 +459,6 @@ impl Member {
             }
             // Tasks can end at any time anyway.
             _ => {}
-        }
-        Ok(())
-    }
-
-    /// Sends a message about the record. A node is its own holder without a network.
-    fn send(
-        &mut self,
-        to: NodeId,
-        mut message: Message,
-        turn: &mut Turn<'_>,
-    ) -> Result<(), Violation> {
-        match &mut message {
-            Message::Accept { replica, .. } if turn.sabotage == Some(Sabotage::KeepEpoch) => {
-                replica.epoch = 0;
-            }
-            Message::Promise { accepted, .. }
-                if turn.sabotage == Some(Sabotage::HideValue) && to != self.id =>
-            {
-                *accepted = None;
-            }
-            _ => {}
-        }
-        let mut reaches = true;
-        match &message {
-            Message::Accept { ballot, replica } => {
-                if replica.holders.nodes.len() > 1 && replica.holders.before.len() == 1 {
-                    turn.sights.see(RETURNED);
-                }
-                self.asks = Some((*ballot, true));
-                self.written = Some(Write::new(*ballot, replica.clone())?);
-                reaches = ballot.number <= turn.limits.numbers;
-            }
-            Message::Prepare { ballot, .. } => {
-                self.asks = Some((*ballot, false));
-                reaches = ballot.number <= turn.limits.numbers;
-            }
-            Message::Conflict { .. } => turn.sights.see(CONFLICT),
-            _ => {}
-        }
-        if to == self.id {
-            return self.replicate(replicas::Input::Received(to, JOB, message), turn);
-        }
-        let (from, to) = (self.number, turn.node(to));
-        turn.packets.extend(reaches.then_some(Packet::Record { from, to, message }));
-        Ok(())
-    }
-
-    fn sync(&mut self, turn: &mut Turn<'_>) -> Result<(), Violation> {
-        for (register, to, answer) in std::mem::take(&mut self.storing) {
-            self.disk = Some(register);
-            if turn.sabotage != Some(Sabotage::AnswerFirst) {
-                self.send(to, answer, turn)?;
-            }
         }
         Ok(())
     }

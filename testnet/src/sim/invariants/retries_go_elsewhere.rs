@@ -1,6 +1,6 @@
 //! A retry does not return to the machine on which it has just failed while enough machines are
 //! open on which the job has never failed. An element of an array may return to a machine on which
-//! another element has succeeded.
+//! another element has succeeded. Any job may return after it has waited for a while.
 //!
 //! A fault can make an open machine look closed. So the rule checks only the jobs of a quiet mesh,
 //! until a daemon ends or retires. No simulated command runs long enough to prove that its machine
@@ -12,14 +12,19 @@ use gpuvine::model::array::Batch;
 use gpuvine::model::exit_status::ExitStatus;
 use gpuvine::model::id::{Attempt, JobId};
 use gpuvine::model::task::{Outcome, TaskId};
+use gpuvine::model::time::{Duration, Instant};
 
 use super::{Fact, Invariant};
 
 /// A job avoids at most so many machines.
 const AVOIDED_MAX: usize = 6;
 
+/// A job avoids them for at least so long, also by a fast clock.
+const AVOIDED_FOR: Duration = Duration::from_secs(100);
+
 #[derive(Debug, Default)]
 pub(super) struct Rule {
+    now: Instant,
     jobs: BTreeMap<JobId, Job>,
     batches: BTreeMap<JobId, Batch>,
     /// The job of each task on several nodes.
@@ -31,6 +36,7 @@ pub(super) struct Rule {
 struct Job {
     open: BTreeSet<usize>,
     nodes: usize,
+    first_start: Option<Instant>,
     failed_on: BTreeSet<usize>,
     succeeded_on: BTreeSet<usize>,
     /// The machines on which the commands of each attempt have failed.
@@ -83,7 +89,11 @@ impl Rule {
 
     fn on_start(&mut self, machine: usize, task: TaskId) -> Result<(), String> {
         self.machines.insert(task, machine);
+        let now = self.now;
         let Some((job, batch)) = self.job_of(task) else { return Ok(()) };
+        if now.since(*job.first_start.get_or_insert(now)) >= AVOIDED_FOR {
+            return Ok(());
+        }
 
         let others: Vec<_> = job.open.difference(&job.failed_on).collect();
         let has_choice = others.len() >= job.nodes && job.failed_on.len() <= AVOIDED_MAX;
@@ -102,6 +112,7 @@ impl Invariant for Rule {
                 let nodes = temper.nodes.max(1) as usize;
                 self.jobs.insert(*job, Job { open, nodes, ..Job::default() });
             }
+            Fact::Now(now) => self.now = *now,
             Fact::Killed | Fact::PowerLost { .. } | Fact::Retires => self.jobs.clear(),
             Fact::Cancelled { job } => _ = self.jobs.remove(job),
             Fact::Cut { job, batch } => _ = self.batches.insert(*job, (*batch).clone()),

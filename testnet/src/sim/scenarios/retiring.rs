@@ -32,7 +32,7 @@ fn submit_and_close(story: &mut Story, held: bool) -> (JobId, Vec<usize>) {
 
 fn retire_and_open(story: &mut Story, servers: Vec<usize>) {
     story.expect("the job has three holders", |_| servers.len() == 3);
-    servers.into_iter().for_each(|server| story.world.retire(server));
+    servers.into_iter().for_each(|server| drop(story.world.retire(server)));
     story.world.start(LAPTOP);
 }
 

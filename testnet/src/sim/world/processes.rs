@@ -82,6 +82,7 @@ impl World {
         let gpus = here.leased_gpus(&process.lease);
         let count = gpus.len();
         let share_bytes = process.lease.share_bytes;
+        self.checks.see(&Fact::Now(self.now));
         self.checks.see(&Fact::Started { machine, task, gpus: &gpus, share_bytes });
         self.say(machine, "starts", format_args!("{task} on {count} GPUs"));
 

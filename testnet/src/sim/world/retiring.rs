@@ -5,6 +5,7 @@
 
 use gpuvine::core::jobs::JobState;
 use gpuvine::core::node::{Input, Node};
+use gpuvine::model::id::JobId;
 use gpuvine::model::request::Need;
 use gpuvine::model::time::Duration;
 use rand::RngExt as _;
@@ -44,7 +45,9 @@ impl World {
             if self.options.faults.has(Fault::Sleep) {
                 closed.iter().for_each(|laptop| self.freeze(*laptop, true));
             }
-            self.retire(server);
+            // A server passes on only the ends of jobs that other machines have submitted.
+            let ended = self.retire(server);
+            jobs.retain(|(machine, job)| *machine != server || !ended.contains(job));
             // A script may go on to the next server at once.
             let pause = Duration::from_secs_f64(self.chance.random_range(0.0..3.0_f64).powi(3));
             self.run(pause);
@@ -101,7 +104,8 @@ impl World {
     }
 
     /// An operator drains a server, waits until it is empty, and takes it away after `leave`.
-    pub(crate) fn retire(&mut self, server: usize) {
+    /// Returns the jobs that had ended there.
+    pub(crate) fn retire(&mut self, server: usize) -> Vec<JobId> {
         self.say(server, "DRAINED", format_args!(""));
         self.checks.see(&Fact::Retires);
         self.input(server, Input::Drain(Some(String::new())));
@@ -115,10 +119,13 @@ impl World {
         if self.sabotage != Some(Sabotage::LeaveAtOnce) {
             self.give_up_jobs(server);
         }
+        let jobs = self.machines[server].node.iter().flat_map(|node| node.jobs().iter());
+        let ended = jobs.filter(|job| job.state.is_ended()).map(|job| job.spec.id).collect();
         self.leave_in_order(server);
         self.run(LINGER);
         self.remove(server);
         self.decisions.retired.insert(self.machines[server].id);
+        ended
     }
 
     /// Waits like the daemon of a drained server that has to leave.
