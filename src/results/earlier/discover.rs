@@ -124,10 +124,13 @@ impl Search<'_> {
             indexed.submitted <= copied && (!indexed.has_arrived || copied <= indexed.arrived)
         };
         let is_newer = self.time_of_birth().map_or(!indexed.has_arrived, was_on_way);
+        let is_alike = out_paths(&indexed).any(|path| self.selection.reaches(path));
         if !is_newer && is_latest && self.time_of_birth() >= Some(indexed.submitted) {
             Box::pin(self.tell_lacking_in_copy(&indexed, &index_of(root))).await;
+            if is_alike && self.has_older_results(root, &job.id) {
+                self.tell_meant_for(job, directory);
+            }
         }
-        let is_alike = out_paths(&indexed).any(|path| self.selection.reaches(path));
         if !is_alike || !is_newer || job.node.is_none() && job.array.is_none() {
             return None;
         }
@@ -166,6 +169,19 @@ impl Search<'_> {
             && birth >= time(&job.submitted)
             && (is_on_way || birth <= has_arrived_by)
             && self.has_entries_of(directory)
+    }
+
+    /// Whether this project has an older file where `original` has a result of a job. A copy of an
+    /// early copy is younger than the results that it lacks.
+    fn has_older_results(&self, original: &Path, job: &str) -> bool {
+        let modified = |root: &Path, path: &[u8]| {
+            root.join(OsStr::from_bytes(path)).metadata().and_then(|it| it.modified()).ok()
+        };
+        let files = index_of(original).files_in(b"");
+        files.iter().filter(|(_, common)| common.job == job).any(|(path, _)| {
+            let times = modified(&self.root, path).zip(modified(original, path));
+            times.is_some_and(|(here, there)| here < there)
+        })
     }
 
     fn tell_meant_for(&self, job: &JobView, directory: &Path) {

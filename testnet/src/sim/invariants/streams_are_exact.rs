@@ -15,11 +15,17 @@ pub(super) struct Rule {
     read: BTreeMap<TaskId, [u64; 3]>,
     gone: BTreeMap<TaskId, ProcessIo>,
     stopped: BTreeSet<TaskId>,
+    /// The tasks that have started twice, after an old disk. Other rules decide whether they may.
+    repeated: BTreeSet<TaskId>,
 }
 
 impl Invariant for Rule {
     fn see(&mut self, fact: &Fact<'_>) -> Result<(), String> {
         match fact {
+            Fact::Started { task, .. } if self.read.contains_key(task) => {
+                self.repeated.insert(*task);
+            }
+            Fact::Read { task, .. } | Fact::Heard { task, .. } if self.repeated.contains(task) => {}
             Fact::Read { task, output, bytes } => {
                 let at =
                     &mut self.read.entry(*task).or_default()[output.map_or(2, |it| it as usize)];

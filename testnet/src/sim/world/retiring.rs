@@ -6,6 +6,7 @@
 use gpuvine::core::jobs::JobState;
 use gpuvine::core::node::{Input, Node};
 use gpuvine::model::id::JobId;
+use gpuvine::model::replica::Replica;
 use gpuvine::model::request::Need;
 use gpuvine::model::time::Duration;
 use rand::RngExt as _;
@@ -139,7 +140,8 @@ impl World {
         }
         while let before @ 1.. = left(self) {
             if !self.run_until(NEXT_JOB_WITHIN, |world| left(world) < before) {
-                return self.checks.fail(RULE, format!("n{server} cannot give up {before} jobs"));
+                let what = format!("n{server} cannot give up {before} jobs");
+                return self.checks.fail(RULE, format!("{what}: {:?}", self.held_by(server)));
             }
         }
 
@@ -148,6 +150,17 @@ impl World {
             node.is_none_or(|node| !node.replicas().can_hand_over())
         };
         self.run_until(HANDED_OVER_WITHIN, has_handed_over);
+    }
+
+    /// The unended jobs that a server stores, each with its home and its holders.
+    fn held_by(&self, server: usize) -> Vec<String> {
+        let Some(node) = &self.machines[server].node else { return Vec::new() };
+        let held = self.machines.iter().flat_map(|home| node.replicas().jobs_of(home.id));
+        let describe = |(job, replica): (JobId, &Replica)| {
+            let holders: Vec<_> = replica.holders.all().map(|it| self.machine_of(it)).collect();
+            format!("{job} of {:?} on {holders:?}", self.machine_of(replica.home))
+        };
+        held.map(describe).collect()
     }
 
     /// After a restart, a home needs holders that a running home can do without.

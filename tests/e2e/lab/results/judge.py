@@ -127,7 +127,9 @@ def checkpoints_are_whole(history: History, now: Files) -> Faults:
             yield "a checkpoint is a mixture", f"{folder} has {marks}"
     for path, mark in now.items():
         old = history.laptop.get(path, CUT)
-        if mark.endswith(CUT) and not old.endswith(CUT) and author_of(mark) not in asked:
+        # A local run would also move a cut file that it finds.
+        is_new = mark not in history.laptop.values()
+        if mark.endswith(CUT) and not old.endswith(CUT) and is_new and author_of(mark) not in asked:
             yield "a checkpoint is a mixture", f"{path} was `{old}`, and is `{mark}`"
 
 
