@@ -233,10 +233,11 @@ def starts_with_results(history: History, job: Job, expected: dict[str, tuple[st
 def copy_has_files(history: History, job: Job, project: Path, place: str) -> Faults:
     """Applies after a `cp` that has succeeded.
 
-    Like `cp -r`, it may put a folder into an existing one, unless that hides a stale result.
+    Like `cp -r`, it may put a folder into an existing one, unless that hides a stale result. In a
+    copy of the project, or without an index, such a result is a file like any other.
     """
     now = history.look()
-    earlier = {other.name for other in job.earlier}
+    earlier = {other.name for other in job.earlier if not other.is_forgotten}
     for path, mark in sorted(job.left()):
         found, nested = (now.get(history.real(project, it)) for it in (path, f"{place}/{path}"))
         is_copied = found == mark or nested == mark and not (found and author_of(found) in earlier)
