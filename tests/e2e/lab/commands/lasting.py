@@ -3,11 +3,11 @@
 import signal
 
 import waiting
-from commands.world import cut_power
 from machines import soon
 from plan import SERVERS
 
 from commands import command, job_command
+from commands.world import cut_power
 
 # The exit code of a `run` whose job was detached.
 CONTINUES = 75
