@@ -217,7 +217,7 @@ impl Member {
             Event::Last => {
                 let holders = turn.keys.iter().take(HOLDERS).map(Key::id).collect();
                 self.change(turn, |jobs, now, out| {
-                    jobs.begin_lasting((JOB, holders, false), now, out)
+                    jobs.begin_lasting((JOB, holders, false), now, out);
                 })
             }
             Event::Hear(packet) => match packets.get(packet) {

@@ -96,7 +96,7 @@ impl World {
         let victims: Vec<usize> = victims.chain([machine; 2]).collect();
         self.say(machine, "hands over", format_args!("{job}"));
         self.with_core(machine, |node, now, out| {
-            node.begin_lasting((job, holders, false), now, out)
+            node.begin_lasting((job, holders, false), now, out);
         });
         if self.sabotage == Some(Sabotage::HandOverAtOnce) {
             self.finish_lasting(machine, job);
@@ -148,7 +148,7 @@ impl World {
         }
 
         let may_be_open = |other: usize| {
-            let record = self.record(other, job).or(self.machines[other].disk.image.jobs.get(&job));
+            let record = self.record(other, job).or_else(|| self.machines[other].disk.image.jobs.get(&job));
             !self.machines[other].gone_for_good && record.is_some_and(|it| !it.state.is_ended())
         };
         let is_held = |other: usize| {
