@@ -1,6 +1,7 @@
 //! Finds the index of a project's results. An index is named after the path of its project.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
@@ -12,12 +13,15 @@ use parking_lot::Mutex;
 use serde_bytes::Bytes;
 
 use super::account::Account;
-use super::index::{IndexedJob, ResultIndex, link_name};
+use super::index::{Common, IndexedJob, ResultIndex, link_name};
 use crate::api::JobView;
 use crate::best_effort;
 use crate::client::state_home;
 use crate::content::hash;
 use crate::fs::stamp::Stamp;
+
+/// A new project may be a copy of one of so many projects that have had jobs last.
+const ORIGINALS_MAX: usize = 8;
 
 /// The indexes that this process has used, so that it reads each record once.
 static OPEN: Mutex<BTreeMap<PathBuf, ResultIndex>> = Mutex::new(BTreeMap::new());
@@ -62,6 +66,36 @@ pub(crate) fn has_only_unasked(folder: &Path) -> bool {
         unasked.contains_key(Bytes::new(&[key(&folder), b"/".to_vec()].concat()))
             && entries.all(|entry| entry.is_ok_and(is_download))
     })
+}
+
+/// Gives a project without an index what the latest indexes know about its files. A copy of a
+/// project then passes its results on as the original does. Blocks.
+pub(crate) fn start_index(root: &Path) {
+    follow_rename(root);
+    let own = index_of(root);
+    if own.path().exists() {
+        return;
+    }
+    let entries = fs::read_dir(folder()).into_iter().flatten().flatten();
+    let changed = |entry: fs::DirEntry| {
+        let found = entry.metadata().ok().filter(fs::Metadata::is_file)?;
+        Some((found.modified().ok()?, entry.path()))
+    };
+    let indexes: BTreeSet<_> = entries.filter_map(changed).collect();
+    let mut copied = BTreeMap::new();
+    for (_, other) in indexes.into_iter().rev().take(ORIGINALS_MAX) {
+        for (path, common) in open(other).larger_than(0) {
+            let file = root.join(OsStr::from_bytes(&path));
+            let Ok(stamp) = file.metadata().map(|found| Stamp::from(&found)) else { continue };
+            let common = Common { stamp: None, is_outdated: false, ..common };
+            if !copied.contains_key(&path) && common.is_at(&file, stamp) {
+                copied.insert(path, Common { stamp: Some(stamp.version()), ..common });
+            }
+        }
+    }
+    for (path, common) in copied {
+        own.set_common(&path, common);
+    }
 }
 
 /// Gives a project that was renamed the index that it had under its old path.

@@ -22,7 +22,7 @@ use crate::model::gpu_spec::GpuSpec;
 use crate::model::text::printable;
 use crate::model::user_environment::{CONDA_LIST, ENVIRONMENT_FILE, PIP_LIST};
 use crate::results::earlier::recent::Recent;
-use crate::results::indexes::index_of;
+use crate::results::indexes::{index_of, start_index};
 use crate::results::wanted::wanted;
 use crate::runtime::environment::JOB_NAME;
 use crate::runtime::find_program;
@@ -61,6 +61,9 @@ impl Sender<'_> {
         let mut task = TaskOptions { open_files: open_files::of_user(), ..TaskOptions::default() };
         let mut named = Box::pin(self.read_options(&mut job, &mut task)).await?;
 
+        if let Some(project) = &named.project {
+            start_index(&project.root);
+        }
         let recent = match named.project.as_ref().filter(|_| named.results.is_none()) {
             Some(project) => Box::pin(Recent::find(&project.root, self.client)).await,
             None => Recent::default(),

@@ -148,7 +148,8 @@ impl World {
         }
 
         let may_be_open = |other: usize| {
-            let record = self.record(other, job).or_else(|| self.machines[other].disk.image.jobs.get(&job));
+            let record =
+                self.record(other, job).or_else(|| self.machines[other].disk.image.jobs.get(&job));
             !self.machines[other].gone_for_good && record.is_some_and(|it| !it.state.is_ended())
         };
         let is_held = |other: usize| {
