@@ -15,6 +15,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 11] = [
     (
         "Work with a job",
         &[
+            "detach",
             "sync",
             "ls",
             "cp",

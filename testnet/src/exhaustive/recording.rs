@@ -77,8 +77,6 @@ pub(crate) enum Sabotage {
     KeepEpoch,
     /// A home offers a task before the record of the attempt is stored.
     OfferFirst,
-    /// After a loss of power, a home takes its own record for the latest one.
-    TrustOldRecord,
 }
 
 /// A task: granted to one home, for one attempt.

@@ -200,12 +200,13 @@ fn a_node_before_0_4_holds_no_job_that_avoids_temporary_nodes() {
     let old = mesh.ids[1];
     let mut line = CommandLine::default();
     line.details.requirements.avoids_temporary = true;
-    let avoiding = JobSpec { command_line: Some(line.into()), ..spec(1, 1) };
+    let plain = JobSpec { detached: true, ..spec(1, 1) };
+    let avoiding = JobSpec { command_line: Some(line.into()), ..plain.clone() };
     assert_eq!(mesh.nodes[&home].holders_of_new(&avoiding).len(), 3);
 
     let before = mesh.nodes[&old].report().clone();
     let report = Report { software: "0.3.0".into(), version: before.version.next(), ..before };
     mesh.input(home, Input::Gossiped(Gossip::Report(Key::from_seed(&[2; 32]).sign(report))));
     assert_eq!(mesh.nodes[&home].holders_of_new(&avoiding), [home, mesh.ids[2]]);
-    assert_eq!(mesh.nodes[&home].holders_of_new(&spec(1, 1)).len(), 3);
+    assert_eq!(mesh.nodes[&home].holders_of_new(&plain).len(), 3);
 }

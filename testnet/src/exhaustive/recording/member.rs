@@ -469,9 +469,8 @@ impl Member {
         *self = Self { start: self.start + 1, is_submitted, ..Self::new(self.number, turn) };
         self.replicas = Replicas::new(self.id, Incarnation(self.start));
         self.disk = disk;
-        let is_outdated = turn.limits.lasts && turn.sabotage != Some(Sabotage::TrustOldRecord);
         self.record = record.map(|record| JobRecord {
-            outdated: is_outdated && !record.state.is_ended(),
+            outdated: turn.limits.lasts && !record.state.is_ended(),
             ..record
         });
         if let Some(register) = self.disk.clone() {

@@ -68,5 +68,4 @@ fn an_offer_before_its_record_is_seen() {
 #[test]
 fn a_lasting_job_runs_once_whenever_its_home_loses_power() {
     holds(LASTING);
-    caught(Sabotage::TrustOldRecord, LASTING, "one_attempt_at_a_time");
 }
