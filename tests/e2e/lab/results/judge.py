@@ -59,6 +59,10 @@ def missing(history: History, job: Job) -> list[tuple[str, str]]:
 
 def kept_files_are_named(history: History, job: Job, output: str) -> Faults:
     lines = [line for line in output.splitlines() if is_about(line, job)]
+    # A local run would fail too if its user swapped a link while it writes there.
+    is_linked = any(job.is_behind_link(path) for path, _ in job.left())
+    if is_linked and any(re.search("not here yet.*No such file", line) for line in lines):
+        return
     # The list of what was received names folders too.
     lines = [re.sub(r"received [^;]*", "", line) for line in lines if re.search("pull|left", line)]
     for path, _ in missing(history, job):
