@@ -81,7 +81,7 @@ async fn a_detached_job_goes_on_and_brings_its_results() {
 async fn a_key_detaches_the_job() {
     let site = Site::of_one_server(&[]).await;
     let mut window = Window::open(&site.desk).await;
-    window.types("gpuvine run -J train --out runs sh train.sh; echo code $?\n").await;
+    window.types("gpuvine run -J train --no-auto --out runs sh train.sh; echo code $?\n").await;
     window.until(&["first"]).await;
 
     // Before the key works at once, it works with Enter.
