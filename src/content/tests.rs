@@ -148,7 +148,7 @@ async fn a_user_gets_only_files_that_the_same_user_has_sent() {
     let bob = of_user(&place.store, 2).await;
     assert!(bob.manifest(hash).await.unwrap().is_none());
     let (fetched, sent) = transfer(&mut Fetch::new(bob.clone(), hash), &serve).await;
-    assert!(fetched.is_ok() && sent == 11 && bob.manifest(hash).await.unwrap().is_some());
+    assert!(fetched.is_ok() && sent == 11 && bob.saved(hash).await);
     // The next daemon remembers that.
     let next = Store::open(place.root.path().join("files"), None).unwrap();
     let (other, serve) = files(&place.source, &[b"secret", b"new"]);
