@@ -14,7 +14,7 @@ use futures::future::try_join_all;
 use self::observe::{KEEPING_CODE_MAX, Lender, Watched};
 use super::download::nodes_of;
 use super::index::{IndexedJob, ResultIndex};
-use super::indexes::{follow_rename, index_of};
+use super::indexes::index_of;
 use super::lending::Lending;
 use super::plan::{Action, plan};
 use super::scope::Scope;
@@ -102,7 +102,6 @@ impl Resumed {
     ) -> Result<Self, Error> {
         let mut resumed = Self::default();
         let Some(results) = start.results() else { return Ok(resumed) };
-        follow_rename(&results.root);
         resumed.job.is_inferred = start.infers_results();
         resumed.job.is_fresh = start.earlier().is_some_and(|earlier| earlier.bytes_max.is_none());
         if resumed.job.is_fresh || start.project().is_none() {

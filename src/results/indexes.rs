@@ -102,7 +102,7 @@ pub(crate) fn start_index(root: &Path) {
 ///
 /// A link beside the indexes has the last path of each project. The link is named after the inode
 /// of the project's folder and its time of birth, because a new folder may get an old inode.
-pub(super) fn follow_rename(root: &Path) {
+fn follow_rename(root: &Path) {
     let Ok(folder) = root.metadata() else { return };
     let Ok(Ok(birth)) = folder.created().map(|time| time.duration_since(UNIX_EPOCH)) else {
         return;

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use serde_bytes::ByteBuf;
+
 use super::{Fetched, LISTED_BYTES_MAX, Origin};
 use crate::client::task_files::TaskFiles;
 use crate::content::Destination;
@@ -63,15 +65,17 @@ pub(super) async fn moved_out(
     if given.is_empty() {
         return given;
     }
-    let paths = files.written().await.unwrap_or_default();
-    if paths.is_empty() {
+    // A node of 0.3 does not say which paths the job has written.
+    let paths = files.written().await;
+    if paths.as_ref().is_some_and(Vec::is_empty) {
         return Paths::new();
     }
 
     // The node reads what it lists, so it is asked for the whole project only if that is needed.
     let name = |path: &[u8]| Some(escape_glob(str::from_utf8(path).ok()?.trim_end_matches('/')));
-    let names = paths.iter().map(|path| name(path).filter(|name| !name.starts_with('.')));
-    let (folder, patterns) = match names.collect::<Option<Vec<_>>>() {
+    let visible = |path: &ByteBuf| name(path).filter(|name| !name.starts_with('.'));
+    let names: Option<Vec<_>> = paths.and_then(|paths| paths.iter().map(visible).collect());
+    let (folder, patterns) = match names {
         Some(names) if names.len() <= WrittenFiles::NAMED_MAX => (Default::default(), names),
         _ => (wanted.folder.clone(), vec![String::new()]),
     };
@@ -86,4 +90,35 @@ pub(super) async fn moved_out(
     kept.retain(|hash| !arrived.contains(hash));
     given.retain(|path| destination.given(path).iter().any(|hash| kept.contains(hash)));
     given
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::Code;
+    use crate::api::client::Client;
+    use crate::content::{Guard, Selection, hash};
+    use crate::results::index::IndexedJob;
+
+    #[tokio::test]
+    async fn a_given_file_stays_if_the_node_does_not_say_where_that_file_has_gone() {
+        let folder = tempfile::tempdir().unwrap();
+        let given = [(ByteBuf::from("runs/best.pt"), hash(b"weights"))].into();
+        let job = IndexedJob { given, ..IndexedJob::default() }.into();
+        let top = std::fs::File::open(folder.path()).unwrap().into();
+        let destination =
+            Destination::new(top, Selection::everything()).guard(Guard { job, ..Guard::default() });
+        let socket = folder.path().join("socket");
+        let daemon = tokio::net::UnixListener::bind(&socket).unwrap();
+        let refuse = async || Code::NoFiles.error("the node does not say");
+        crate::spawn::task(axum::serve(daemon, axum::Router::new().fallback(refuse)).into_future());
+        let client = Client::new(socket);
+        let deleted = Paths::from([b"runs/best.pt".to_vec()]);
+        let wanted =
+            Wanted { folder: ByteBuf::new(), patterns: Vec::new(), changed: true, bytes_max: 0 };
+
+        let files = TaskFiles::new(&client, "7gyg98npfn87");
+
+        assert_eq!(moved_out(&deleted, &files, &wanted, &destination).await, deleted);
+    }
 }
