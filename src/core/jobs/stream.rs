@@ -147,7 +147,9 @@ impl HomeStream {
             self.cursor = Some(offset + bytes.len() as u64);
             return Some(Frame::Data { output: None, offset, bytes });
         }
-        let ends = self.input.ends_at(offset) && !self.is_input_ended;
+        // What an earlier attempt has read is gone, and the rest alone would be wrong input.
+        let is_used_up = offset < self.input.taken();
+        let ends = (is_used_up || self.input.ends_at(offset)) && !self.is_input_ended;
         self.is_input_ended |= ends;
         ends.then_some(Frame::Control(ToExecutor::StdinEof))
     }
@@ -175,7 +177,7 @@ impl HomeStream {
             ToHome::Accepted { since } => Input::Accepted { task, since },
             ToHome::Attached { since, stdin_taken, stdin_received } => {
                 self.input.take(stdin_taken);
-                self.cursor.get_or_insert(stdin_received);
+                self.cursor = self.cursor.max(Some(stdin_received));
                 Input::Attached { task, since }
             }
             ToHome::ConfirmHome { at, port, addresses } => {
@@ -389,6 +391,16 @@ mod tests {
         let pieces: Vec<Piece> = std::iter::from_fn(|| home.take_piece()).collect();
         let [one, two] = ["1", "2"].map(|bytes| Piece::Data(Output::Stdout, bytes.into()));
         assert_eq!(pieces, [Piece::Start(Attempt(2)), one, two]);
+    }
+
+    #[test]
+    fn a_later_attempt_does_not_wait_for_input_that_an_earlier_one_has_read() {
+        let mut home = HomeStream::new(LIMITS, true);
+        home.input.push(b"yes\n");
+        home.input.take(4);
+        assert!(home.connected(task(2), open()));
+        home.next_frame();
+        assert_eq!(home.next_frame(), Some(Frame::Control(ToExecutor::StdinEof)));
     }
 
     #[test]
