@@ -47,6 +47,7 @@ impl Replicas {
                 Some((old, false)) => out.push(Effect::Forget(old)),
                 None => {}
             }
+            self.note_release(job, &message);
             match self.held.answer(me, from, job, message) {
                 Some(answer @ (Message::Conflict { .. } | Message::Ended)) => {
                     out.push(Effect::Send(from, job, answer));

@@ -24,7 +24,9 @@ pub(super) struct Retiring {
     servers: BTreeSet<NodeId>,
     /// The final records that this node has sent, each with its receiver until that has answered.
     passed_on: BTreeMap<JobId, Option<NodeId>>,
-    /// The earliest time to send them again.
+    /// The jobs whose homes have gone on without this node, whatever its registers say.
+    released: BTreeSet<JobId>,
+    /// The earliest time to send the final records again.
     send_at: Option<Instant>,
 }
 
@@ -96,6 +98,20 @@ impl Replicas {
         }
     }
 
+    /// Notes a write that frees this retiring node of a job. The node has to refuse that write if
+    /// it has once tried to take the job over, and has promised itself a higher ballot.
+    pub(super) fn note_release(&mut self, job: JobId, message: &Message) {
+        let me = self.first.node;
+        if let Message::Accept { ballot, replica } = message
+            && self.retiring.has(me)
+            && replica.holders.all().all(|node| node != me)
+            && self.held.latest(job).is_some_and(|known| known.secret == replica.secret)
+            && self.held.get(job).and_then(|register| register.accepted()) < Some(*ballot)
+        {
+            self.retiring.released.insert(job);
+        }
+    }
+
     /// Looks at the holders again soon, if a retiring server is still up.
     pub(super) fn hurry_for_retiring(&mut self, now: Instant) {
         let is_up = |node: &NodeId| *node == self.first.node || self.up.contains(node);
@@ -126,6 +142,7 @@ impl Replicas {
             (!it.ended || it.owes_notification)
                 && it.holders.all().any(|node| node == me)
                 && !is_outdated(*job, it.home)
+                && !self.retiring.released.contains(job)
         });
         held.count() + self.ends_only_here().count()
     }
