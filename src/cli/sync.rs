@@ -14,7 +14,7 @@ use super::exit::{Exit, Failure};
 use super::forward::job_ended;
 use super::output::Printer;
 use crate::api::client::Client;
-use crate::api::{Code, messages};
+use crate::api::{Code, JobView, messages};
 use crate::client::edits::{Source, Syncer};
 use crate::client::job::JobOptions;
 use crate::client::progress::Notice;
@@ -64,14 +64,13 @@ pub(super) async fn run(
     for path in &include {
         source.include(path)?;
     }
-    let (id, state) = (&job.id, messages::job_state(&job));
+    let id = &job.id;
     if job.details.service.is_some() && job.array.is_some() {
         let told = format!("job {id} is a service, whose replicas keep their code");
         return Err(Failure::usage(told).hint("to update it, run `gpuvine serve` again"));
     }
     if job.state.is_ended() {
-        let told = Code::NoFiles.error(format!("nothing would read the edits: {state}"));
-        return Err(told.hint(format!("to run it with your edits: gpuvine rerun {id}")).into());
+        return Err(refusal(&job));
     }
     let mut syncer = Syncer::new(source, watch);
     let mut report = Report::new(printer, false);
@@ -88,8 +87,7 @@ pub(super) async fn run(
             return Ok(if is_all { Exit::Done } else { Exit::Failed });
         }
     } else if !watch {
-        let told = Code::NoFiles.error(format!("{state}, and takes edits once it runs"));
-        return Err(told.hint(format!("to wait for its start: gpuvine sync --watch {id}")).into());
+        return Err(refusal(&home.job(id).await?));
     }
     printer.message(&format!("watching {}; press Ctrl-C to stop", syncer.source.root.display()));
     tokio::select! {
@@ -98,4 +96,20 @@ pub(super) async fn run(
             exit.inspect(|_| printer.message(&format!("job {id} has ended")))
         }
     }
+}
+
+/// Why a job takes no edits at present.
+fn refusal(job: &JobView) -> Failure {
+    let (id, state) = (&job.id, messages::job_state(job));
+    let (told, hint) = match job.state.is_ended() {
+        true => (
+            format!("nothing would read the edits: {state}"),
+            format!("to run it with your edits: gpuvine rerun {id}"),
+        ),
+        false => (
+            format!("{state}, and takes edits once it runs"),
+            format!("to wait for its start: gpuvine sync --watch {id}"),
+        ),
+    };
+    Code::NoFiles.error(told).hint(hint).into()
 }

@@ -25,7 +25,7 @@ use crate::api::client::{Client, Edited};
 use crate::api::{Code, JobStatus, JobView, NodeView};
 use crate::content::edits::Returned;
 use crate::model::compat::features::Release;
-use crate::model::edits::{Applied, Skipped};
+use crate::model::edits::{Applied, NOT_RUNNING, Skipped};
 use crate::model::files::{Entry, Kind, Manifest};
 use crate::model::id::split_element;
 use crate::model::text::printable_bytes;
@@ -136,7 +136,7 @@ impl Syncer {
     }
 
     /// Like [`Self::send`], but tries again for a while if the job's home cannot store the edits,
-    /// for example because the job has started meanwhile.
+    /// for example because the job has started meanwhile, or if the job is about to start again.
     pub(crate) async fn send_once(
         &mut self,
         [client, home]: [&Client; 2],
@@ -155,7 +155,9 @@ impl Syncer {
                 }));
             }
             let may_mend = match &sent {
-                Ok(synced) => synced.as_ref().is_some_and(|synced| synced.unstored.is_some()),
+                Ok(Some(synced)) => synced.unstored.is_some(),
+                Ok(None) => first_failure.is_some() && job.state == JobStatus::Starting,
+                Err(failure) if failure.error.message.ends_with(NOT_RUNNING) => true,
                 Err(failure) => {
                     let is_of_home =
                         [Code::NoAnswer, Code::NotCopied].map(|code| failure.error.is(code));

@@ -33,6 +33,9 @@ impl Version {
     }
 }
 
+/// Why a node refuses edits for a task that has ended. Released nodes use the same words.
+pub(crate) const NOT_RUNNING: &str = "the job does not run";
+
 /// From a client. Nodes of 0.2 close the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum EditRequest {

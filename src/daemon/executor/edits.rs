@@ -49,7 +49,7 @@ pub(super) async fn serve(
 }
 
 fn editable(folder: Option<WorkFolder>) -> Result<WorkFolder, &'static str> {
-    let folder = folder.ok_or("the job does not run")?;
+    let folder = folder.ok_or(crate::model::edits::NOT_RUNNING)?;
     match folder.changes.copies.as_ref().map(|copies| &copies.edits.root) {
         Some(Some(_)) => Ok(folder),
         Some(None) => Err("an earlier version of gpuvine has started the job: use `gpuvine cp`"),
