@@ -163,6 +163,12 @@ def auto_would_add(claim):
     return bool(claim.places) and claim.places <= places
 
 
+def places_left_on_node(claim):
+    """The warning must be true, but it excuses no read."""
+    other = claim.other
+    return other in claim.earlier_jobs and claim.places <= other.written_places - other.named
+
+
 def fresh_places(claim):
     return claim.places & claim.job.named if claim.job.is_fresh else set()
 

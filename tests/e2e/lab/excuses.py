@@ -71,6 +71,11 @@ TABLE = {
         WARNING, rf"the job runs without {PLACES}; to add .*: --auto$", causes.auto_would_add
     ),
     "--fresh": Excuse(WARNING, rf"starts without the files in {PLACES};", causes.fresh_places),
+    "unnamed files of a job": Excuse(
+        WARNING,
+        rf"starts without {PLACES}, which job {OTHER} has written; to get them: gpuvine pull",
+        causes.places_left_on_node,
+    ),
     "data may hide results": Excuse(
         WARNING,
         rf"if job {OTHER} writes into {PLACES}, this job will not see",
@@ -204,6 +209,9 @@ TABLE = {
     ),
     "files were removed": Excuse(
         COMMAND, "^(pull|cp|ls|logs|wait|attach): .*removed", causes.files_were_given_up
+    ),
+    "output beside a flood": Excuse(
+        COMMAND, "^(logs|attach): .*the node has discarded them", causes.any_job_has_flooded
     ),
     "files of a lost attempt": Excuse(COMMAND, "^pull: .*the job was lost", after_step("days")),
     "job is not handed over yet": Excuse(
