@@ -74,7 +74,7 @@ pub(super) const CONTESTED: recording::Limits =
 
 /// An attached job gets holders, and its home loses power at any step of that.
 pub(super) const LASTING: recording::Limits =
-    recording::Limits { lasts: true, grants: 2, numbers: 5, crash: Some(0), ..STEADY };
+    recording::Limits { lasts: true, grants: 2, crash: Some(0), ..STEADY };
 
 /// The models of records.
 pub(crate) const RECORDS: [(&str, recording::Limits); 11] = [
@@ -83,7 +83,7 @@ pub(crate) const RECORDS: [(&str, recording::Limits); 11] = [
     ("records-of-a-lasting-job", LASTING),
     (
         "records-of-a-lasting-job-taken-over",
-        recording::Limits { losses: 1, crash: None, ..LASTING },
+        recording::Limits { numbers: 5, losses: 1, crash: None, ..LASTING },
     ),
     ("records-contested", CONTESTED),
     (

@@ -69,3 +69,8 @@ fn an_offer_before_its_record_is_seen() {
 fn a_lasting_job_runs_once_whenever_its_home_loses_power() {
     holds(LASTING);
 }
+
+#[test]
+fn a_second_run_of_a_lasting_job_is_seen() {
+    caught(Sabotage::ForgetTask, LASTING, "no_second_run");
+}
