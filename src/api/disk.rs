@@ -41,6 +41,9 @@ pub(crate) struct NodeDisk {
     pub(crate) free_bytes: u64,
     /// Whether the node gives up files to make room.
     pub(crate) is_short: bool,
+    /// Whether other servers are copying results of this drained node for waiting jobs.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_being_copied: bool,
     /// Undelivered results first, then the largest.
     pub(crate) items: Vec<DiskItem>,
     /// How many more there are.

@@ -6,15 +6,14 @@ use super::exit::{Exit, Failure};
 use super::output::Printer;
 use crate::api::admin::Drained;
 use crate::api::client::Client;
-use crate::api::disk::{DiskItem, DiskKind, DiskQuery};
+use crate::api::disk::{DiskItem, DiskKind, DiskQuery, NodeDisk};
 use crate::api::{Code, Drain, NodeStatus, NodeView, messages};
 use crate::client::progress::{Notice, TRY_AGAIN};
 use crate::clock;
-use crate::model::compat::features::Release;
 use crate::model::time::Duration;
 
-/// A job gets no copy of its inputs while it waits for another job, which may never start.
-const COPIED_WITHIN: Duration = Duration::from_mins(30);
+/// How long the homes of waiting jobs may take to say that they copy the results of a node.
+const COPYING_BEGINS_WITHIN: Duration = Duration::from_secs(6);
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -91,39 +90,34 @@ async fn until_empty(
     Ok(node)
 }
 
-/// Waits until other servers have the results that waiting jobs need of a node.
+/// Waits until other servers have the results that waiting jobs need of a node, as far as they can
+/// get them.
 async fn until_copied(node: &NodeView, client: &Client, printer: &Printer) -> Result<(), Failure> {
-    let mut notice = Notice::new(printer, false);
     let takes_them = |it: &NodeView| it.state == NodeStatus::Serving && it.always_on == Some(true);
-    let until = clock::now() + COPIED_WITHIN;
-    loop {
-        let nodes = client.nodes().await?;
-        let is_up = |it: &NodeView| it.id == node.id && it.state.is_alive() && !takes_them(it);
-        if !nodes.iter().any(is_up)
-            || !nodes.iter().any(takes_them)
-            || !client.has_only(Release::V0_5).await?
-        {
-            return Ok(());
+    if !node.state.is_alive() || !client.nodes().await?.iter().any(takes_them) {
+        return Ok(());
+    }
+    let mut notice = Notice::new(printer, false);
+    let mut until = clock::now() + COPYING_BEGINS_WITHIN;
+    while clock::now() < until {
+        let mut jobs = "other jobs".to_owned();
+        if let Some(disk) = disk_of(node, client).await {
+            let Some(needed) = jobs_among(&disk.items, is_needed_result) else { break };
+            jobs = needed;
+            if disk.is_being_copied {
+                until = clock::now() + COPYING_BEGINS_WITHIN;
+            }
         }
-        let jobs = match items_of(node, client).await {
-            Some(items) => jobs_among(&items, is_needed_result),
-            None => Some("jobs that it has not named yet".into()),
-        };
-        let Some(jobs) = jobs else { return Ok(()) };
-        if clock::now() >= until {
-            let told = format!("waiting jobs still need {} for the results of {jobs}", node.name);
-            let hint = "run this command again, or end those jobs: see `gpuvine jobs --all`";
-            return Err(Code::Failed.error(told).hint(hint).into());
-        }
-        let what = || format!("waiting for a copy of what other jobs need: the results of {jobs}");
+        let what = || format!("waiting until no job needs {} for the results of {jobs}", node.name);
         notice.during(what, sleep(TRY_AGAIN)).await;
     }
+    Ok(())
 }
 
 /// `None` if the node does not answer.
-async fn items_of(node: &NodeView, client: &Client) -> Option<Vec<DiskItem>> {
+async fn disk_of(node: &NodeView, client: &Client) -> Option<NodeDisk> {
     let query = DiskQuery { node: Some(node.id.clone()), ..DiskQuery::default() };
-    Some(client.disks(&query).await.ok()?.nodes.pop()?.items)
+    client.disks(&query).await.ok()?.nodes.pop()
 }
 
 /// A shared path has not ended. It stays on its node until its jobs have.
@@ -140,7 +134,7 @@ fn jobs_among(items: &[DiskItem], is_meant: impl Fn(&DiskItem) -> bool) -> Optio
 
 /// Names the results that would be lost with a node.
 pub(super) async fn name_only_copies(node: &NodeView, client: &Client, printer: &Printer) {
-    let items = items_of(node, client).await;
+    let items = disk_of(node, client).await.map(|disk| disk.items);
     if items.is_none() && node.state.is_alive() {
         printer.message(&format!(
             "{} does not say which results it has: try `gpuvine disk`",

@@ -52,6 +52,8 @@ pub(crate) enum Request {
     Locate(JobId, oneshot::Sender<Option<Whereabouts>>),
     /// This home's unended jobs that have a plan.
     Planned(oneshot::Sender<Vec<Planned>>),
+    /// Whether a job waits for another one that cannot start.
+    IsStalled(JobId, oneshot::Sender<bool>),
     /// A process that already uses GPUs of this node becomes a job.
     Adopt {
         adoption: Box<Adoption>,

@@ -175,6 +175,7 @@ impl Launcher {
             size_bytes: space.size,
             free_bytes: space.free,
             is_short: space.is_short_of(0),
+            is_being_copied: self.files.needs.is_being_copied(),
             items: items.into_iter().take(most).map(complete).collect(),
             unlisted,
             ..NodeDisk::default()

@@ -87,6 +87,12 @@ impl Executor {
                 }
                 Ok(())
             }
+            ToStage::Copying => {
+                if self.takes_tasks(caller) {
+                    self.launcher.files.needs.note_copying();
+                }
+                Ok(())
+            }
             ToStage::Renew(stages) => Ok(self.note_needs(caller.node, stages).await?),
             // The nodes that hold a job have its plan, too.
             ToStage::Results(..) if !self.takes_tasks(caller) => {

@@ -67,6 +67,9 @@ pub(crate) enum ToStage {
     /// From the home of a running task, with its secret: its user may miss its output, so the node
     /// keeps that as it does for a detached job. Nothing answers.
     KeepOutput(TaskId, u64),
+    /// From a home to a drained node, every second: the home copies results of that node for a
+    /// waiting job, or will do so when the jobs before that one have ended. Nothing answers.
+    Copying,
 }
 
 /// The steps in which an ended task moves to its home, each on a stream of its own.

@@ -1,15 +1,17 @@
 //! Copies what the waiting jobs of this home get from other jobs, so that they depend on no node
 //! on which those have run (`daemon/executor/inheriting/copy.rs`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures::future::join_all;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::overlays::GOT_WITHIN;
-use crate::clock;
 use crate::core::node::snapshot::{NodeSnapshot, Snapshot};
+use crate::daemon::files::ToStage;
 use crate::daemon::inbox::{Inbox, Planned, Request};
 use crate::daemon::streams::Streams;
 use crate::model::backoff::Backoff;
@@ -18,52 +20,125 @@ use crate::model::id::{JobId, NodeId};
 use crate::model::results::FilesNote;
 use crate::model::task::TaskSpec;
 use crate::model::time::{Duration, Instant};
+use crate::{clock, spawn};
 
 /// A job that starts at once needs no copy.
 const COPIED_AFTER: Duration = Duration::from_millis(500);
 
 const TRY_AGAIN: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_mins(30));
 
-/// How soon a drained node is noticed.
+/// How soon a drained node is noticed, and how often it hears that its results are being copied.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// What this home knows about the copy for one job.
+struct Turn {
+    /// The jobs whose results it reads.
+    sources: Vec<JobId>,
+    is_borrower: bool,
+    needs_drained: bool,
+    tries: u32,
+    due: Instant,
+}
+
+impl Turn {
+    fn of(job: &Planned, mesh: &Snapshot) -> Self {
+        let plan = job.command.options().plan.and_then(|plan| plan.decode());
+        Self {
+            sources: plan.iter().flat_map(|plan| plan.value().inputs.sources()).collect(),
+            is_borrower: is_borrower(&job.command, mesh),
+            needs_drained: false,
+            tries: 0,
+            due: clock::now() + COPIED_AFTER,
+        }
+    }
+
+    /// Notes whether the job needs a drained node. Failures before the drain do not count.
+    fn note_drain(&mut self, needs_drained: bool) {
+        if needs_drained && !self.needs_drained {
+            (self.tries, self.due) = (0, self.due.min(clock::now()));
+        }
+        self.needs_drained = needs_drained;
+    }
+
+    /// The results of a pipeline may be huge, and its user expects them on its nodes.
+    fn is_due(&self) -> bool {
+        (self.is_borrower || self.needs_drained) && self.due <= clock::now()
+    }
+}
 
 /// Runs until the daemon stops. `jobs` has those that still need other nodes.
 pub(super) async fn run(streams: Streams, mut jobs: watch::Receiver<Arc<[Planned]>>) -> Option<()> {
-    let (executor, inbox) = (&streams.executor, &streams.executor.launcher.inbox);
-    // The tries for each job so far, and when the next one is due.
-    let mut turns: BTreeMap<JobId, (u32, Instant)> = BTreeMap::new();
+    let inbox = &streams.executor.launcher.inbox;
+    let mut turns: BTreeMap<JobId, Turn> = BTreeMap::new();
+    let mut copying: Option<AbortOnDropHandle<Vec<JobId>>> = None;
     loop {
         let listed = Arc::clone(&*jobs.wait_for(|jobs| !jobs.is_empty()).await.ok()?);
         let mesh = inbox.ask(Request::Snapshot).await?;
-        let first = (0, clock::now() + COPIED_AFTER);
-        let turn_of = |job: JobId| (job, turns.get(&job).copied().unwrap_or(first));
-        turns = listed.iter().map(|job| turn_of(job.task.job)).collect();
-
-        for job in listed.iter().filter(|_| stays_on(&mesh, streams.me) && knows_copies(&mesh)) {
-            let Some((tries, due)) = turns.get_mut(&job.task.job) else { continue };
-            if *due > clock::now() {
-                continue;
+        let mut known = std::mem::take(&mut turns);
+        if let Some(ended) = copying.take_if(|copying| copying.is_finished()) {
+            for job in ended.await.unwrap_or_default() {
+                let Some(turn) = known.get_mut(&job) else { continue };
+                (turn.tries, turn.due) =
+                    (turn.tries + 1, clock::now() + TRY_AGAIN.wait(turn.tries));
             }
-            // The results of a pipeline may be huge, and its user expects them on its nodes.
-            if !is_borrower(&job.command, &mesh) && !needs_drained(job, &mesh, inbox).await {
-                *due = clock::now() + LOOK_EVERY;
-                continue;
-            }
-            let copy = timeout(GOT_WITHIN, Box::pin(executor.copy_inputs(job))).await;
-            if let Ok(Some(manifest)) = copy {
-                let mut others = job.holders.clone();
-                others.retain(|node| *node != streams.me && stays_on(&mesh, *node));
-                let given = executor.launcher.job_files.give(job.task.job, manifest, &others);
-                // The next home would wait for a copy that has gone with this one.
-                if others.is_empty() || timeout(GOT_WITHIN, given).await == Ok(true) {
-                    let note = FilesNote::CopiedInputs(manifest);
-                    inbox.tell(Request::Note(job.task.job, note)).await;
-                }
-            }
-            (*tries, *due) = (*tries + 1, clock::now() + TRY_AGAIN.wait(*tries));
         }
-        tokio::time::sleep(COPIED_AFTER).await;
+
+        let (mut due, mut waiting_nodes) = (Vec::new(), BTreeSet::new());
+        let can_copy = stays_on(&mesh, streams.me) && knows_copies(&mesh);
+        let mut pause = LOOK_EVERY;
+        for job in listed.iter().filter(|_| can_copy) {
+            let mut turn = known.remove(&job.task.job).unwrap_or_else(|| {
+                pause = COPIED_AFTER;
+                Turn::of(job, &mesh)
+            });
+            let drained = drained_among(&turn.sources, &mesh, inbox).await;
+            turn.note_drain(!drained.is_empty());
+            if turn.tries == 0
+                && !drained.is_subset(&waiting_nodes)
+                && !inbox.ask(|reply| Request::IsStalled(job.task.job, reply)).await?
+            {
+                waiting_nodes.extend(drained);
+            }
+            if turn.is_due() && !job.is_blocked {
+                due.push(job.clone());
+            }
+            turns.insert(job.task.job, turn);
+        }
+
+        if copying.is_none() && !due.is_empty() {
+            copying = Some(AbortOnDropHandle::new(spawn::task(copy(due, mesh, streams.clone()))));
+        }
+        let tell = waiting_nodes.iter().map(|node| tell_copying(*node, &streams));
+        tokio::join!(join_all(tell), sleep(pause));
     }
+}
+
+/// Copies the inputs of these jobs to this node and to their other holders. Returns their ids.
+async fn copy(jobs: Vec<Planned>, mesh: Snapshot, streams: Streams) -> Vec<JobId> {
+    let (executor, launcher) = (&streams.executor, &streams.executor.launcher);
+    for job in &jobs {
+        let copy = timeout(GOT_WITHIN, Box::pin(executor.copy_inputs(job))).await;
+        let Ok(Some(manifest)) = copy else { continue };
+        let mut others = job.holders.clone();
+        others.retain(|node| *node != streams.me && stays_on(&mesh, *node));
+        let given = launcher.job_files.give(job.task.job, manifest, &others);
+        // The next home would wait for a copy that has gone with this one.
+        if others.is_empty() || timeout(GOT_WITHIN, given).await == Ok(true) {
+            let note = FilesNote::CopiedInputs(manifest);
+            launcher.inbox.tell(Request::Note(job.task.job, note)).await;
+        }
+    }
+    jobs.iter().map(|job| job.task.job).collect()
+}
+
+/// Lets `drain --wait` on a node go on waiting.
+async fn tell_copying(node: NodeId, streams: &Streams) {
+    let tell = async {
+        let (mut reader, _writer) =
+            streams.executor.ask_stage(node, &ToStage::Copying).await.ok()?;
+        reader.message::<()>().await.ok()
+    };
+    let _ = timeout(LOOK_EVERY, tell).await;
 }
 
 /// Whether a job gets checkpoints from a node, and another server could have a copy of them.
@@ -81,20 +156,19 @@ pub(in crate::daemon) fn knows_copies(mesh: &Snapshot) -> bool {
     reports.all(|it| it.supports(Feature::LastingJobs) || it.gpus.is_empty() && it.sleeps())
 }
 
-/// Whether a job may need results from a drained node.
-async fn needs_drained(job: &Planned, mesh: &Snapshot, inbox: &Inbox) -> bool {
+/// The drained nodes that may have results of these jobs.
+async fn drained_among(sources: &[JobId], mesh: &Snapshot, inbox: &Inbox) -> BTreeSet<NodeId> {
     let is_drained = |node: &NodeSnapshot| node.report().is_drained_by_operator();
-    let plan = job.command.options().plan.filter(|_| mesh.nodes.values().any(is_drained));
-    let Some(plan) = plan.and_then(|plan| plan.decode()) else { return false };
-    for source in plan.value().inputs.sources().collect::<Vec<_>>() {
-        let Some(Some(Ok(tasks))) = inbox.ask(|reply| Request::Locate(source, reply)).await else {
-            return true;
+    let drained = mesh.nodes.iter().filter(|(_, node)| is_drained(node)).map(|(id, _)| *id);
+    let drained: BTreeSet<NodeId> = drained.collect();
+    let mut needed = BTreeSet::new();
+    for source in sources.iter().filter(|_| !drained.is_empty()) {
+        let Some(Some(Ok(tasks))) = inbox.ask(|reply| Request::Locate(*source, reply)).await else {
+            return drained;
         };
-        if tasks.iter().any(|ran| mesh.nodes.get(&ran.node).is_some_and(is_drained)) {
-            return true;
-        }
+        needed.extend(tasks.iter().map(|ran| ran.node).filter(|node| drained.contains(node)));
     }
-    false
+    needed
 }
 
 fn stays_on(mesh: &Snapshot, node: NodeId) -> bool {

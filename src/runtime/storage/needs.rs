@@ -23,6 +23,9 @@ const HOLDS_FOR: Duration = Duration::from_hours(3);
 /// A longer time between two looks at the lists counts as this: the machine was probably asleep.
 const GAP_MAX: Duration = Duration::from_mins(30);
 
+/// How long the word of a home holds that it is copying results. It repeats that every second.
+const COPYING_HOLDS_FOR: Duration = Duration::from_secs(4);
+
 /// Most ids of one home. They fit into a file that [`load`] reads.
 const IDS_MAX: usize = 50_000;
 
@@ -31,6 +34,7 @@ pub(crate) struct Needs {
     /// Has a file for each home.
     folder: PathBuf,
     lists: Mutex<BTreeMap<NodeId, List>>,
+    is_copied_until: Mutex<Instant>,
 }
 
 #[derive(Debug)]
@@ -62,11 +66,20 @@ impl Needs {
             Some((home, List::new(load(&file.path()).ok()?)))
         };
         let lists = fs::read_dir(&folder).into_iter().flatten().flatten().filter_map(read);
-        Self { lists: Mutex::new(lists.collect()), folder }
+        Self { lists: Mutex::new(lists.collect()), folder, ..Self::default() }
     }
 
     pub(crate) fn has(&self, id: JobId) -> bool {
         self.lists.lock().values().any(|list| list.ids.contains(&id))
+    }
+
+    pub(crate) fn note_copying(&self) {
+        *self.is_copied_until.lock() = clock::now() + COPYING_HOLDS_FOR;
+    }
+
+    /// Whether a home is at work to make one of its jobs independent of this node.
+    pub(crate) fn is_being_copied(&self) -> bool {
+        clock::now() < *self.is_copied_until.lock()
     }
 
     /// Replaces the list of a home. It holds also if it cannot be stored. Blocks.

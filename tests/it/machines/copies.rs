@@ -47,6 +47,42 @@ async fn a_server_retires_after_the_results_for_waiting_jobs_have_moved() {
     has(&site.run("gpuvine release next; gpuvine wait next; gpuvine logs next").await, "weights");
 }
 
+/// Beta has the results of `first`. `last` needs them, and waits for `second` on alpha.
+async fn with_pipeline(options_of_second: &str) -> Site {
+    let site = Site::of_servers(&[("alpha", GPU), ("beta", GPU)], &[]).await;
+    site.run(&format!(
+        "submit -J first --node beta --out runs sh train.sh
+        submit -J second --node alpha {options_of_second} sh -c '. ./steps.sh; await second'
+        submit -J last --hold --after first --after second cat runs/model
+        reached go; gpuvine wait first; gpuvine release last
+        until on beta disk | grep -q 'a job needs them'; do sleep 0.1; done"
+    ))
+    .await;
+    site
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_server_retires_after_a_later_stage_has_got_its_results() {
+    let mut site = with_pipeline("").await;
+
+    // The second stage outlasts the time in which a copy has to begin.
+    let told = site.run("(sleep 9; reached second) & on beta drain --wait").await;
+    assert!(!told.contains("unended jobs need"), "{told}");
+    site.node("beta").leave().await.unwrap();
+
+    has(&site.run("gpuvine wait last; gpuvine logs last").await, "weights");
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_drain_does_not_wait_for_a_pipeline_that_cannot_go_on() {
+    let site = with_pipeline("--hold").await;
+
+    has(&site.run("on beta drain --wait").await, "unended jobs need files that only beta has");
+    site.run("gpuvine cancel second").await;
+}
+
 #[deadline::test]
 #[ignore = "slow"]
 async fn the_checkpoint_of_a_job_that_has_given_way_arrives_while_it_waits() {

@@ -33,6 +33,28 @@ impl Node {
         Some(standing)
     }
 
+    /// Whether a job waits, directly or not, for a job that is held or that no serving node fits.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn awaits_stalled_job(&self, job: JobId) -> bool {
+        let (mut open, mut seen) = (vec![job], std::collections::BTreeSet::from([job]));
+        while let Some(next) = open.pop() {
+            let own = self.jobs.find(next);
+            let held = own.is_none().then(|| self.replicas.held_record(next)).flatten();
+            let Some(record) = own.or(held.as_deref()) else { continue };
+            if !matches!(record.state, JobState::Waiting { .. }) {
+                continue;
+            }
+            let terms = self.job_terms(&record.spec);
+            let mut serving = self.directory.alive().filter(|it| it.drained.is_none());
+            if next != job && (record.held || !serving.any(|report| terms.fits(report))) {
+                return true;
+            }
+            let awaited = record.spec.start.after.iter().map(|after| after.job);
+            open.extend(awaited.filter(|job| seen.insert(*job)));
+        }
+        false
+    }
+
     fn blocked_reason(&self, blocked: &Blocked) -> JobReason {
         match *blocked {
             Blocked::After(job) => {
