@@ -349,6 +349,16 @@ impl JobRecord {
         progress.places.iter().filter_map(place).collect()
     }
 
+    /// The nodes that have been offered a task of a stored record, and have not answered.
+    pub(crate) fn offered_to(&self) -> impl Iterator<Item = NodeId> {
+        let batches = self.progress.iter().flat_map(|it| &it.running).map(|it| &it.state);
+        let ranks = self.gang.iter().flat_map(|it| &it.others).map(|it| &it.state);
+        batches.chain(ranks).chain([&self.state]).filter_map(|state| match state {
+            super::JobState::Starting { grant } => Some(grant.node),
+            _ => None,
+        })
+    }
+
     /// Where the results of a job are. `None` until it has ended.
     #[cfg(feature = "daemon")]
     pub(crate) fn whereabouts(&self) -> Option<crate::model::pipeline::Whereabouts> {

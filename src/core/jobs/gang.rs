@@ -47,7 +47,7 @@ pub struct GangProgress {
 /// A task in the record of its job.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct MemberRecord {
-    state: JobState,
+    pub(in crate::core::jobs) state: JobState,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     cancelled: bool,
 }

@@ -5,7 +5,7 @@
 
 use super::{Node, Turn};
 use crate::core::jobs::replicas::{self, HOLDERS};
-use crate::core::jobs::{JobRecord, JobSpec, JobState};
+use crate::core::jobs::{JobRecord, JobSpec};
 use crate::core::mesh::neighbours;
 use crate::core::policy::Action;
 use crate::model::compat::features::Feature;
@@ -188,10 +188,9 @@ impl Node {
     /// be alive must not be that majority: the job would wait for them, perhaps for ever.
     pub(super) fn choose_holders(&mut self, job: JobId, kept: &[NodeId], turn: &mut Turn<'_>) {
         let Some(record) = self.replicas.written(job) else { return };
-        let is_offered_here =
-            matches!(&record.state, JobState::Starting { grant } if grant.node == self.me);
-        if is_offered_here && self.is_retiring(self.me) {
-            // The next home would have to ask this node whether it has refused the offer.
+        let is_up = |node| self.directory.get(node).is_some_and(|entry| entry.is_alive());
+        if record.offered_to().any(|node| self.is_retiring(node) && is_up(node)) {
+            // That node would leave before a home has asked whether it has refused the offer.
             return;
         }
         let what = ToHold {

@@ -22,7 +22,7 @@ pub(in crate::core::jobs) struct BatchRecord {
     #[serde(default, skip_serializing_if = "is_default")]
     tries: Tries,
     attempt: Attempt,
-    state: JobState,
+    pub(in crate::core::jobs) state: JobState,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     cancelled: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

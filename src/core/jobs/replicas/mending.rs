@@ -7,7 +7,7 @@ use super::{
 };
 use crate::model::id::{JobId, NodeId};
 use crate::model::outbox::Outbox;
-use crate::model::replica::Replica;
+use crate::model::replica::{Holders, Replica};
 use crate::model::time::{Duration, Instant};
 
 impl Replicas {
@@ -205,6 +205,14 @@ impl Replicas {
     pub(super) fn tell_former(&mut self, job: JobId, out: &mut Outbox<Effect>) {
         let is_settled = |entry: &&mut Entry| entry.record.holders.before.is_empty();
         let Some(entry) = self.entries.get_mut(&job).filter(is_settled) else { return };
+        // Another home may have replaced this node as a holder, without reaching it.
+        let names_me = |holders: &Holders| holders.all().any(|node| node == self.first.node);
+        if !names_me(&entry.record.holders)
+            && self.held.latest(job).is_some_and(|it| names_me(&it.holders))
+            && !entry.former.contains(&self.first.node)
+        {
+            entry.former.push(self.first.node);
+        }
         let has_url = entry.record.spec.notify.as_ref().is_some_and(|it| it.has_url());
         if !has_url {
             entry.former.append(&mut entry.former_with_url);

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gpuvine::core::jobs::JobState;
+use gpuvine::core::jobs::{JobState, Rejection};
 use gpuvine::model::id::{Attempt, JobId};
 use gpuvine::model::task::{Outcome, TaskId};
 
@@ -75,7 +75,7 @@ impl Invariant for Rule {
                     return Err(format!("{task} starts on n{machine} but {other} ran on n{at}"));
                 }
             }
-            Fact::Synced { record, .. } if matches!(record.state, JobState::Rejected { .. }) => {
+            Fact::Synced { record, .. } if denies_any_run(&record.state) => {
                 let ran = self.ran(record.spec.id);
                 let is_partial =
                     |task| self.members.contains_key(&record.spec.id) && self.may_restart(task);
@@ -101,5 +101,15 @@ impl Invariant for Rule {
             _ => {}
         }
         Ok(())
+    }
+}
+
+/// A submitter that has slept while the holders of its job were expelled says that it cannot know.
+fn denies_any_run(state: &JobState) -> bool {
+    match state {
+        JobState::Rejected { why: Rejection::Refused { why }, .. } => {
+            !why.contains("may have started it")
+        }
+        state => matches!(state, JobState::Rejected { .. }),
     }
 }
