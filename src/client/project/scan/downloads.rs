@@ -42,14 +42,15 @@ impl Scan {
         }
 
         folders.retain(|folder| !self.has(folder));
-        for folder in folders {
-            let found = root.join(OsStr::from_bytes(&folder)).metadata();
-            added.extend(found.map(|found| Found::new(folder, &found)));
+        for folder in &folders {
+            let found = root.join(OsStr::from_bytes(folder)).metadata();
+            added.extend(found.map(|found| Found::new(folder.clone(), &found)));
         }
         self.ignored.extend(added.iter().map(|found| found.path.clone()));
         self.left_out.retain(|entry| {
             let path = entry.at.strip_prefix(root).unwrap_or(&entry.at).as_os_str().as_bytes();
-            entry.path.ends_with('/') || !self.ignored.contains(path)
+            // The other files in such a folder, or behind such a link, are still left out.
+            entry.path.ends_with('/') || folders.contains(path) || !self.ignored.contains(path)
         });
         self.found.extend(added);
         self.found.sort_unstable_by(|one, other| one.path.cmp(&other.path));
