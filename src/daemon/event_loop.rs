@@ -383,7 +383,11 @@ impl EventLoop {
             Request::Note(job, note) => {
                 self.with_core(|node, clocks, out| node.note_files((job, note), clocks, out));
             }
-            Request::IsStalled(job, reply) => _ = reply.send(self.node.awaits_stalled_job(job)),
+            Request::IsStalled(job, reply) => {
+                // A drained home gives its jobs away, which changes none of them.
+                self.plans_changed.notify_one();
+                _ = reply.send(self.node.awaits_stalled_job(job));
+            }
             Request::CopiedInputs(task, from, reply) => {
                 _ = reply.send(self.files_of(task.job, Some(task), Which::Inputs, from));
             }
