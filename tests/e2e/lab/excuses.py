@@ -67,6 +67,9 @@ TABLE = {
         REFUSAL, "has to store the job, but cannot: disk full", causes.any_job_has_flooded
     ),
     "ignored place": Excuse(WARNING, rf", left out {PLACES}$", causes.ignored_places),
+    "files behind a link": Excuse(
+        WARNING, rf"starts without the files behind the link {PLACES};", causes.ignored_places
+    ),
     "offer of --auto": Excuse(
         WARNING, rf"the job runs without {PLACES}; to add .*: --auto$", causes.auto_would_add
     ),
@@ -219,6 +222,9 @@ TABLE = {
     ),
     "input cannot be repeated": Excuse(
         COMMAND, "^requeue: .*is not detached", lambda claim: claim.job.step.command == "run"
+    ),
+    "files came from the window": Excuse(
+        COMMAND, "^requeue: .*has got its files from", lambda claim: claim.job.has_no_window
     ),
     "earlier results come first": Excuse(
         COMMAND, "^pull: .*results of earlier jobs are downloaded first", causes.predecessors

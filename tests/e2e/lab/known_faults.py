@@ -11,6 +11,15 @@ KNOWN_FAULTS = {
         "a job does not succeed",
         "a job is rejected for two versions of a database, although one continues the other",
     ),
+    "seed 95209": (
+        "a command fails without a cause",
+        "two jobs get their own copies of a database that an unended job has yet to create",
+    ),
+    # `.ci/simulate` replays this one.
+    "simulator seed 731065": (
+        "queue_keeps_order",
+        "a job loses its place in the queue if its home returns after its standby has replaced it",
+    ),
     "sync-of-inherited-file": (
         "a command fails without a cause",
         "sync says that a job has changed a file which the job has got through --after",
