@@ -234,7 +234,7 @@ impl EventLoop {
     }
 
     pub(super) fn keeper_of_edits(&self, job: JobId) -> Option<NodeId> {
-        let record = self.node.jobs().find(job)?;
+        let record = self.node.jobs().find(job).filter(|record| record.needs_files())?;
         record.spec.task.as_ref()?.carried.as_ref()?;
         let home = record.copy_of.map_or_else(|| self.node.id(), |ballot| ballot.node);
         (!record.state.is_ended() && record.spec.array.is_none()).then_some(home)

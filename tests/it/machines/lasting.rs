@@ -109,6 +109,40 @@ async fn input_arrives_whole_across_the_hand_over() {
 
 #[deadline::test]
 #[ignore = "slow"]
+async fn a_job_waits_for_its_input_after_an_empty_battery_until_it_is_detached() {
+    let script = ". ./steps.sh; read line; reached started; cat; echo ended";
+    let mut site = Site::of_one_server(&[("read.sh", script)]).await;
+    let mut run = site.start("sh read.sh");
+    let mut input = run.stdin.take().unwrap();
+    input.write_all(b"line\n").await.unwrap();
+    site.run(&format!("await started; {HANDED_OVER}")).await;
+
+    site.node("laptop").kill().await.unwrap();
+    run.kill().await.unwrap();
+
+    site.run("until_shows desktop train '\"state\":\"running'").await;
+    assert_eq!(site.run("on desktop logs train").await, "");
+    site.run("on desktop detach train; on desktop wait train").await;
+    assert_eq!(site.run("on desktop logs train").await, "ended\n");
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_lasting_job_takes_edits_although_no_server_has_its_large_project() {
+    let site = Site::of_one_server(&[]).await;
+    site.run("for i in 1 2 3 4; do head -c 20000000 /dev/urandom >part$i.txt; done").await;
+    let run = site.start("--no-auto sh train.sh");
+    site.run(&format!("await started; {HANDED_OVER}")).await;
+
+    site.run("echo edit >new.py; gpuvine sync train; gpuvine detach train").await;
+
+    has(&site.run("fails gpuvine requeue train").await, "use `gpuvine rerun`");
+    site.run("reached go; gpuvine wait train").await;
+    assert_eq!(ending(run).await.0, 75);
+}
+
+#[deadline::test]
+#[ignore = "slow"]
 async fn signals_to_the_window_still_cancel_the_job() {
     for signal in [Signal::INT, Signal::TERM, Signal::HUP, Signal::KILL] {
         let site = Site::of_one_server(&[]).await;

@@ -91,7 +91,7 @@ impl JobRecord {
 
     /// Whether the holders store the files of the job. Lent files may be huge, and their user may
     /// have changed them, so a job that runs with such files and runs only once does without.
-    pub(in crate::core::jobs) fn needs_files(&self) -> bool {
+    pub(crate) fn needs_files(&self) -> bool {
         let runs = matches!(self.state, JobState::Running { .. });
         !(runs && self.spec.details().lends_files) || self.spec.may_restart()
     }

@@ -128,6 +128,8 @@ pub(in crate::daemon::http) async fn requeue(
         format!("job {id} has --no-requeue")
     } else if !job.detached {
         format!("job {id} is not detached, so its input cannot be sent again")
+    } else if job.details().lends_files {
+        format!("job {id} has got its files from `gpuvine run`: cancel it, and use `gpuvine rerun`")
     } else if job.element.map_or(job.earlier.len() as u64, |it| it.attempt) >= REQUEUES_MAX as u64 {
         format!("job {id} has run {REQUEUES_MAX} times: submit it again")
     } else if job.state == JobStatus::Running {

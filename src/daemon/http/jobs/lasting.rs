@@ -105,17 +105,20 @@ pub(in crate::daemon::http) async fn detach(
     if found.detached {
         return Ok(Json(views::job(&found)).into_response());
     }
-    let Some(command) = command_of(&api, job).await? else {
+    if found.state.is_ended() {
         let state = messages::job_state(&views::job(&found));
         return Err(Code::Ended.error(format!("{state}: it cannot be detached")));
-    };
-    if command.terminal {
-        let message = format!("job {job} has a terminal, so it cannot be detached");
-        return Err(Code::BadRequest.error(message).hint("to keep a shell, start it in tmux"));
     }
     if let Some(home) = api.ask(|reply| inbox::Request::HomeOf(job, reply)).await? {
         let path = format!("/v1/jobs/{job}/detach");
         return remote::pass_on(&api, &peer, (home, &path), request, false).await;
+    }
+    let Some(command) = command_of(&api, job).await? else {
+        return Err(Code::NotReady.error(format!("job {job} is being handed over")));
+    };
+    if command.terminal {
+        let message = format!("job {job} has a terminal, so it cannot be detached");
+        return Err(Code::BadRequest.error(message).hint("to keep a shell, start it in tmux"));
     }
 
     // A home that has taken the job over has its files.
