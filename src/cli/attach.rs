@@ -40,11 +40,14 @@ pub(crate) struct Args {
     /// Print only warnings and the job's output
     #[arg(short, long)]
     quiet: bool,
+    /// Whether this process has submitted the job.
+    #[arg(skip)]
+    is_of_run: bool,
 }
 
 impl Args {
     pub(super) const fn from_start(job: String, files: OutputOptions, quiet: bool) -> Self {
-        Self { job, tail: ALL_LINES, files, background: false, quiet }
+        Self { job, tail: ALL_LINES, files, background: false, quiet, is_of_run: true }
     }
 }
 
@@ -83,7 +86,8 @@ pub(crate) async fn run(
     let (id, has_results) = (job.id.clone(), job.results.is_some());
     let brings_new_files = job.details.new_files.is_some();
     let home = home.skipping_redraws(args.tail != ALL_LINES);
-    let session = Session::new(&home, folder, printer, quiet, files, signals);
+    let mut session = Session::new(&home, folder, printer, quiet, files, signals);
+    session.is_of_run = args.is_of_run;
     let followed = session.attach(job, tail).await;
     if tail.is_none()
         && let Ok((_, job)) = client.find(&id).await

@@ -75,6 +75,8 @@ pub(in crate::cli) struct Session<'a> {
     pub(super) key: watch::Sender<()>,
     /// Whether the job was submitted by another command, so that it does not end with this one.
     is_viewer: bool,
+    /// Whether this viewer is the `gpuvine run` of a preemptible job.
+    pub(in crate::cli) is_of_run: bool,
     /// Whether the job reads the input of this process.
     has_input: bool,
     /// The job, once it runs.
@@ -144,6 +146,7 @@ impl<'a> Session<'a> {
             seen: watch::Sender::default(),
             key: watch::Sender::default(),
             is_viewer: false,
+            is_of_run: false,
             has_input: false,
             running: watch::Sender::default(),
             next: Position::default(),
@@ -355,7 +358,7 @@ impl<'a> Session<'a> {
                 return Ok(End::Lost);
             }
             ended = self.on_frame(frame);
-            if let Some(job) = self.job.as_ref().filter(|job| job.detached && !self.is_viewer)
+            if let Some(job) = self.job.as_ref().filter(|job| self.has_to_leave(job))
                 && ended.is_none()
             {
                 let job = Box::new(job.clone());

@@ -164,9 +164,11 @@ def auto_would_add(claim):
 
 
 def places_left_on_node(claim):
-    """The warning must be true, but it excuses no read."""
+    """The warning must be true, but it excuses no read. Reading a database can change its files."""
     other = claim.other
-    return other in claim.earlier_jobs and claim.places <= other.written_places - other.named
+    if other not in claim.earlier_jobs:
+        return False
+    return claim.places <= (other.written_places | set(DATABASES)) - other.named
 
 
 def fresh_places(claim):
@@ -314,7 +316,10 @@ def may_not_have_started(claim):
 
 
 def files_were_given_up(claim):
-    return claim.job.is_given_up or claim.job.disturbances["clean"] or job_has_flooded(claim)
+    """A full disk also takes the files that have arrived."""
+    is_spare = claim.job.is_received and any_job_has_flooded(claim)
+    is_given_up = claim.job.is_given_up or claim.job.disturbances["clean"]
+    return is_given_up or is_spare or job_has_flooded(claim)
 
 
 def has_left_queue(claim):

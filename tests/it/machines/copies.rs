@@ -67,7 +67,7 @@ async fn a_server_retires_after_a_later_stage_has_got_its_results() {
     let mut site = with_pipeline("").await;
 
     // The second stage outlasts the time in which a copy has to begin.
-    let told = site.run("(sleep 9; reached second) & on beta drain --wait").await;
+    let told = site.run("(sleep 9; reached second) >/dev/null 2>&1 & on beta drain --wait").await;
     assert!(!told.contains("unended jobs need"), "{told}");
     site.node("beta").leave().await.unwrap();
 
@@ -88,21 +88,13 @@ async fn a_drain_does_not_wait_for_a_pipeline_that_cannot_go_on() {
 async fn the_checkpoint_of_a_job_that_has_given_way_arrives_while_it_waits() {
     let script = ". ./steps.sh; trap 'mkdir runs; echo saved >runs/model; exit' TERM
         reached started; await never";
-    let mut site = Site::of_one_server(&[("save.sh", script)]).await;
-    let alpha = site.node("alpha");
-    alpha.leave().await.unwrap();
-    let path = alpha.dir.join("config.toml");
-    let settings = std::fs::read_to_string(&path).unwrap_or_default();
-    std::fs::write(path, format!("least_run_time = \"1s\"\n{settings}")).unwrap();
-    alpha.start(None).await.unwrap();
-    site.desk.mesh.settle().await.unwrap();
+    let site = Site::of_one_server(&[("save.sh", script)]).await;
     site.run("submit -J train --preemptible --out runs sh save.sh; await started").await;
 
-    site.run("submit -J urgent sh -c '. ./steps.sh; reached urgent; await never'; await urgent")
-        .await;
+    site.run("on alpha drain --wait; until_shows laptop train '\"state\":\"waiting'").await;
 
     let copied = site.run("gpuvine cp train:runs/model ../copy >&2; cat ../copy").await;
     assert!(copied.ends_with("saved\n"), "{copied}");
     site.run("until grep -qs saved runs/model; do sleep 0.1; done").await;
-    site.run("gpuvine cancel train urgent").await;
+    site.run("gpuvine cancel train").await;
 }

@@ -78,6 +78,18 @@ async fn a_detached_job_goes_on_and_brings_its_results() {
 }
 
 #[deadline::test]
+async fn the_command_of_a_preemptible_job_is_detached_too() {
+    let site = Site::of_one_server(&[]).await;
+    let run = site.start("--preemptible --out runs sh train.sh");
+
+    site.run("await started; gpuvine detach train").await;
+
+    let (code, _, told) = ending(run).await;
+    assert_eq!(code, 75, "{told}");
+    has(&site.run("reached go; gpuvine attach train").await, "last");
+}
+
+#[deadline::test]
 async fn a_key_detaches_the_job() {
     let site = Site::of_one_server(&[]).await;
     let mut window = Window::open(&site.desk).await;

@@ -51,9 +51,10 @@ impl Jobs {
         }
         if change.detaches {
             let spec = &mut entry.record.spec;
+            let was_detached = spec.detached;
             // A detached job would start again although its record may lack an attempt.
             spec.detached |= spec.origin.is_some() && !entry.record.outdated;
-            spec.details_mut().is_to_detach = !spec.detached;
+            spec.details_mut().is_to_detach = was_detached || !spec.detached;
         }
         let asks_again = matches!(entry.record.state, JobState::Waiting { .. })
             && (change.time_limit_secs.is_some()

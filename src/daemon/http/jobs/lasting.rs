@@ -102,7 +102,8 @@ pub(in crate::daemon::http) async fn detach(
 ) -> Result<Response, ApiError> {
     let found = find_whole(&api, &peer, job).await?.job;
     let job = found.task.job;
-    if found.detached {
+    let may_have_window = found.details().grace_secs.is_some() && !found.state.is_ended();
+    if found.detached && !may_have_window {
         return Ok(Json(views::job(&found)).into_response());
     }
     if found.state.is_ended() {
