@@ -272,6 +272,7 @@ TABLE = {
     "files of a flood": "A node removes the files of a job that has filled its disk.",
     "pulled old file": "`pull` brings what its job has written, if that replaces nothing newer.",
     "files of a job were asked for": "`pull`, or the --out of a job after it, may replace files.",
+    "result of an earlier plain job": "A later result gets its name, as it would locally.",
     "half-saved file": "A file that is written in place may be sent while it is empty.",
     "edit in conflict": "An edit need not arrive if the job has written that path.",
     "session was ended": "`cancel --all` or a laptop that was switched off has ended the session.",
