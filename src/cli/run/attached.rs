@@ -9,6 +9,7 @@ use super::session::Session;
 use crate::api::client::{Client, HandOver};
 use crate::api::{Code, Results, Submit};
 use crate::cli::args::Globals;
+use crate::cli::detach::detach;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::forward::Ports;
 use crate::cli::output::Printer;
@@ -141,6 +142,8 @@ impl Attached {
         lasting.finish(session.has_printed_all()).await;
         let job = lasting.job.borrow().as_ref().map(|job| job.id.clone());
         if let Some(job) = job.filter(|_| matches!(exit, Ok(Exit::Continues))) {
+            // A server that was just taking the job over may not have got the change.
+            detach(client, &job, printer).await?;
             followers.start(&job, globals, client, printer).await?;
         }
         let job = running.borrow().as_ref().map(|job| job.id.clone());

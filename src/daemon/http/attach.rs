@@ -121,17 +121,27 @@ pub(super) struct Watch {
 impl Watch {
     /// Runs until the job has ended or its user disconnects.
     pub(super) async fn run(self, stream: Option<Stream>) {
-        let (job, mut input) = (self.changes.clone(), self.input);
-        let ended = match stream.map(tokio::io::split) {
-            None => false,
-            Some((reader, writer)) => tokio::select! {
+        let (mut job, mut input) = (self.changes.clone(), self.input);
+        // A window ends as soon as it hears this, even if the job's next home lacks that change.
+        let mut was_detached = false;
+        let note_detached = async {
+            was_detached = job.wait_for(|job| job.detached).await.is_ok();
+            std::future::pending().await
+        };
+        let watch = async {
+            let Some((reader, writer)) = stream.map(tokio::io::split) else { return false };
+            tokio::select! {
                 ended = show(self.changes, self.pieces, self.taken, writer) => ended,
                 () = listen(reader, &mut input) => false,
                 () = self.hangup.wait() => false,
-            },
+            }
         };
-        let is_detached = job.borrow().detached;
-        if (ended || is_detached)
+        let ended = tokio::select! {
+            biased;
+            never = note_detached => never,
+            ended = watch => ended,
+        };
+        if (ended || was_detached)
             && let Some(user) = self.user
         {
             user.release();
