@@ -81,6 +81,10 @@ def in_output(number: int, old: str, new: str, is_json: bool) -> Iterator[Differ
         yield Difference(number, "output", "in another order", before, after)
 
 
+def lines_of(record: Record) -> set[str]:
+    return {normal(line) for step in record for line in step["output"].splitlines()}
+
+
 def differences(plan: Plan, old: Record, new: Record) -> Iterator[Difference]:
     """Nothing is compared after a line that has not ended. A file is reported when it changes."""
     reported = set()
@@ -93,7 +97,12 @@ def differences(plan: Plan, old: Record, new: Record) -> Iterator[Difference]:
             yield Difference(number, "seconds", "", int(before["seconds"]), int(after["seconds"]))
         if before["code"] != after["code"]:
             yield Difference(number, "code", "", before["code"], after["code"])
-        yield from in_output(number, before["output"], after["output"], "json" in step.traits)
+        found = in_output(number, before["output"], after["output"], "json" in step.traits)
+        # A line more or less at the end moves other lines into a tail, or out of it.
+        is_as_long = before["output"].count("\n") == after["output"].count("\n")
+        is_tail = "--tail" in step.line and is_as_long
+        shifted = lines_of(old[:number]) & lines_of(new[:number]) if is_tail else set()
+        yield from (it for it in found if str(it.old or it.new) not in shifted)
 
         had, has = (
             {(normal(path), text) for path, text in it.get("files", {}).items()}
