@@ -93,7 +93,8 @@ async fn until_empty(
 /// Waits until other servers have the results that waiting jobs need of a node, as far as they can
 /// get them.
 async fn until_copied(node: &NodeView, client: &Client, printer: &Printer) -> Result<(), Failure> {
-    let takes_them = |it: &NodeView| it.state == NodeStatus::Serving && it.always_on == Some(true);
+    let takes_them =
+        |other: &NodeView| other.state == NodeStatus::Serving && other.always_on == Some(true);
     if !node.state.is_alive() || !client.nodes().await?.iter().any(takes_them) {
         return Ok(());
     }

@@ -100,7 +100,8 @@ pub(super) async fn run(
 
 /// Why a job takes no edits at present.
 fn refusal(job: &JobView) -> Failure {
-    let (id, state) = (&job.id, messages::job_state(job));
+    let id = &job.id;
+    let state = messages::job_state(job);
     let (told, hint) = match job.state.is_ended() {
         true => (
             format!("nothing would read the edits: {state}"),

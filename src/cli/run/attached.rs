@@ -141,7 +141,9 @@ impl Attached {
         };
         lasting.finish(session.has_printed_all()).await;
         let job = lasting.job.borrow().as_ref().map(|job| job.id.clone());
-        if let Some(job) = job.filter(|_| matches!(exit, Ok(Exit::Continues))) {
+        if let Some(job) = job
+            && matches!(exit, Ok(Exit::Continues))
+        {
             // A server that was just taking the job over may not have got the change.
             detach(client, &job, printer).await?;
             followers.start(&job, globals, client, printer).await?;

@@ -351,8 +351,9 @@ impl JobRecord {
 
     /// The nodes that have been offered a task of a stored record, and have not answered.
     pub(crate) fn offered_to(&self) -> impl Iterator<Item = NodeId> {
-        let batches = self.progress.iter().flat_map(|it| &it.running).map(|it| &it.state);
-        let ranks = self.gang.iter().flat_map(|it| &it.others).map(|it| &it.state);
+        let batches =
+            self.progress.iter().flat_map(|array| &array.running).map(|batch| &batch.state);
+        let ranks = self.gang.iter().flat_map(|gang| &gang.others).map(|rank| &rank.state);
         batches.chain(ranks).chain([&self.state]).filter_map(|state| match state {
             super::JobState::Starting { grant } => Some(grant.node),
             _ => None,

@@ -352,15 +352,13 @@ impl EventLoop {
                 let record = self.node.jobs().find(job);
                 // Only the first of several tasks gets the input.
                 let is_alone = |record: &JobRecord| record.spec.detached || record.spec.is_part();
-                // A command would take the end of a part of its input for the end of the whole.
-                let has_plain_input = |record: &JobRecord| {
-                    record.spec.task.as_ref().is_some_and(|task| !task.terminal)
-                        && !record.spec.is_part()
-                };
+                let has_terminal =
+                    |record: &JobRecord| record.spec.task.as_ref().is_none_or(|task| task.terminal);
                 let attachment = match record {
                     Some(record) if is_alone(record) => Attachment::detached(),
-                    Some(record) if record.is_lasting() || has_plain_input(record) => {
-                        Attachment::lasting()
+                    // A command would take the end of a part of its input for the end of the whole.
+                    Some(record) if record.is_lasting() || !has_terminal(record) => {
+                        Attachment::with_open_input()
                     }
                     _ => Attachment::awaited(),
                 };

@@ -32,8 +32,8 @@ impl Attachment {
         Self { output: None, input }
     }
 
-    /// The window of a lasting job may send its input at any time, for example after a night.
-    pub(crate) fn lasting() -> Self {
+    /// The input stays open, because its user may come back at any time, for example after a night.
+    pub(crate) fn with_open_input() -> Self {
         let (user, pieces) = mpsc::channel(1);
         spawn::task(async move { user.closed().await });
         Self { output: None, input: UserInput { pieces, taken: watch::Sender::new(None) } }

@@ -83,10 +83,15 @@ pub(super) async fn run(streams: Streams, mut jobs: watch::Receiver<Arc<[Planned
             }
         }
 
-        let (mut due, mut waiting_nodes) = (Vec::new(), BTreeSet::new());
-        let can_copy = stays_on(&mesh, streams.me) && knows_copies(&mesh);
+        if !stays_on(&mesh, streams.me) || !knows_copies(&mesh) {
+            sleep(LOOK_EVERY).await;
+            continue;
+        }
+
+        let mut due = Vec::new();
+        let mut waiting_nodes = BTreeSet::new();
         let mut pause = LOOK_EVERY;
-        for job in listed.iter().filter(|_| can_copy) {
+        for job in listed.iter() {
             let mut turn = known.remove(&job.task.job).unwrap_or_else(|| {
                 pause = COPIED_AFTER;
                 Turn::of(job, &mesh)
@@ -115,9 +120,9 @@ pub(super) async fn run(streams: Streams, mut jobs: watch::Receiver<Arc<[Planned
 
 /// Copies the inputs of these jobs to this node and to their other holders. Returns their ids.
 async fn copy(jobs: Vec<Planned>, mesh: Snapshot, streams: Streams) -> Vec<JobId> {
-    let (executor, launcher) = (&streams.executor, &streams.executor.launcher);
+    let launcher = &streams.executor.launcher;
     for job in &jobs {
-        let copy = timeout(GOT_WITHIN, Box::pin(executor.copy_inputs(job))).await;
+        let copy = timeout(GOT_WITHIN, Box::pin(streams.executor.copy_inputs(job))).await;
         let Ok(Some(manifest)) = copy else { continue };
         let mut others = job.holders.clone();
         others.retain(|node| *node != streams.me && stays_on(&mesh, *node));
@@ -161,8 +166,11 @@ async fn drained_among(sources: &[JobId], mesh: &Snapshot, inbox: &Inbox) -> BTr
     let is_drained = |node: &NodeSnapshot| node.report().is_drained_by_operator();
     let drained = mesh.nodes.iter().filter(|(_, node)| is_drained(node)).map(|(id, _)| *id);
     let drained: BTreeSet<NodeId> = drained.collect();
+    if drained.is_empty() {
+        return drained;
+    }
     let mut needed = BTreeSet::new();
-    for source in sources.iter().filter(|_| !drained.is_empty()) {
+    for source in sources {
         let Some(Some(Ok(tasks))) = inbox.ask(|reply| Request::Locate(*source, reply)).await else {
             return drained;
         };

@@ -121,7 +121,8 @@ pub(super) struct Watch {
 impl Watch {
     /// Runs until the job has ended or its user disconnects.
     pub(super) async fn run(self, stream: Option<Stream>) {
-        let (mut job, mut input) = (self.changes.clone(), self.input);
+        let mut job = self.changes.clone();
+        let mut input = self.input;
         // A window ends as soon as it hears this, even if the job's next home lacks that change.
         let mut was_detached = false;
         let note_detached = async {

@@ -208,7 +208,7 @@ impl Replicas {
         // Another home may have replaced this node as a holder, without reaching it.
         let names_me = |holders: &Holders| holders.all().any(|node| node == self.first.node);
         if !names_me(&entry.record.holders)
-            && self.held.latest(job).is_some_and(|it| names_me(&it.holders))
+            && self.held.latest(job).is_some_and(|stored| names_me(&stored.holders))
             && !entry.former.contains(&self.first.node)
         {
             entry.former.push(self.first.node);

@@ -36,7 +36,8 @@ impl Node {
     /// Whether a job waits, directly or not, for a job that is held or that no serving node fits.
     #[cfg(feature = "daemon")]
     pub(crate) fn awaits_stalled_job(&self, job: JobId) -> bool {
-        let (mut open, mut seen) = (vec![job], std::collections::BTreeSet::from([job]));
+        let mut open = vec![job];
+        let mut seen = std::collections::BTreeSet::from([job]);
         while let Some(next) = open.pop() {
             let own = self.jobs.find(next);
             let held = own.is_none().then(|| self.replicas.held_record(next)).flatten();
@@ -45,7 +46,7 @@ impl Node {
                 continue;
             }
             let terms = self.job_terms(&record.spec);
-            let mut serving = self.directory.alive().filter(|it| it.drained.is_none());
+            let mut serving = self.directory.alive().filter(|report| report.drained.is_none());
             if next != job && (record.held || !serving.any(|report| terms.fits(report))) {
                 return true;
             }
