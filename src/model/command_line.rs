@@ -163,8 +163,8 @@ pub struct Details {
     /// Whether it belongs to a `gpuvine run`, and has holders like a detached job.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) lasts: bool,
-    /// Whether its `gpuvine run` has to act on a `gpuvine detach`: the job has no holders yet, or is
-    /// preemptible, and so was detached from the start.
+    /// Whether its `gpuvine run` has to act on a `gpuvine detach`: the job has no holders yet, or
+    /// is preemptible, and so was detached from the start.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) is_to_detach: bool,
     #[serde(skip_serializing_if = "is_default")]
