@@ -99,10 +99,11 @@ async fn a_yes_of_0_4_does_not_cover_a_folder_that_has_become_data_later() {
     let answers = fs::read_dir(node.dir.with_extension("user").join("gpuvine-auto")).unwrap();
     let answers = answers.last().unwrap().unwrap().path();
     fs::write(&answers, fs::read(&answers).unwrap()).unwrap();
-    let (table, time) = (project.join("people/salaries.csv"), |it: &PathBuf| {
-        it.metadata().unwrap().modified().unwrap()
-    });
-    while !table.exists() || time(&table) <= time(&answers) {
+    let answered = answers.metadata().unwrap().modified().unwrap();
+    let table = project.join("people/salaries.csv");
+    // A time of birth can be a tick behind the time of the last change.
+    let birth = |found: fs::Metadata| found.created().or_else(|_| found.modified()).unwrap();
+    while !table.metadata().is_ok_and(|found| birth(found) > answered) {
         fs::remove_file(&table).ok();
         fs::write(&table, "salary").unwrap();
     }
