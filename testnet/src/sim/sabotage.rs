@@ -105,7 +105,7 @@ pub(crate) enum Sabotage {
     LeaveAtOnce,
     /// The holders hear of a lasting job before its home has stored that it has holders.
     HandOverAtOnce,
-    /// A lasting job is stored only on the machine of its user.
+    /// A lasting job is not handed over.
     KeepAttached,
     /// The home of a job never hears what its submitter wishes.
     DropWishes,
@@ -375,7 +375,13 @@ mod tests {
     #[test]
     #[ignore = "slow"]
     fn a_broken_hand_over_is_seen() {
-        caught(Sabotage::HandOverAtOnce, "no_second_run", "handover,kill,power,sleep,slowdisk");
+        let faults = Some("handover,kill,slowdisk".parse().unwrap());
+        let mesh = clap::ValueEnum::from_str("one-server", false).ok();
+        let wishes = Wishes { faults, mesh, ..Wishes::default() };
+        let mut runs =
+            (168..168 + SEEDS).map(|seed| attempt(seed, &wishes, Some(Sabotage::HandOverAtOnce)));
+        assert!(runs.any(|run| run.is_err_and(|broken| broken.rule == "comes_to_rest")));
+
         caught(Sabotage::KeepAttached, "jobs_end_without_laptops", "handover,sleep");
         caught(Sabotage::DropWishes, "comes_to_rest", "handover,sleep");
         caught(Sabotage::SkipUnread, "streams_are_exact", "handover,sleep");

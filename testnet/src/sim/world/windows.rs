@@ -88,9 +88,9 @@ impl World {
 
     fn begin_lasting(&mut self, machine: usize, job: JobId) {
         let node = self.machines[machine].node.as_ref();
-        let Some(mut holders) = node.and_then(|node| node.holders_of_lasting(job)) else { return };
+        let Some(holders) = node.and_then(|node| node.holders_of_lasting(job)) else { return };
         if self.sabotage == Some(Sabotage::KeepAttached) {
-            holders = vec![self.machines[machine].id];
+            return;
         }
         let victims = holders.iter().filter_map(|node| self.machine_of(*node));
         let victims: Vec<usize> = victims.chain([machine; 2]).collect();
