@@ -15,10 +15,6 @@ KNOWN_FAULTS = {
         "a command fails without a cause",
         "two jobs get their own copies of a database that an unended job has yet to create",
     ),
-    "seed 95353": (
-        "a job does not succeed",
-        "a job on two nodes is lost if 31 days pass at once while its laptop is still its home",
-    ),
     "seed 95369": (
         "a job lacks the results of a job that it has waited for",
         "after `clean`, --after warns of the files of a plain job, although the laptop has them",
