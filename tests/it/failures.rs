@@ -98,7 +98,6 @@ async fn an_array_names_its_nodes_and_its_own_limit() {
     desk.run("submit -J sweep --array 0-9%3 sleep 600").await;
     let until_running = "until gpuvine why sweep | grep -q '3 running'; do :; done";
     desk.prints(&format!("{until_running}; gpuvine why sweep"), &["only 3 elements"]).await;
-    let listed = desk.run("gpuvine jobs").await;
-    let words: Vec<&str> = listed.lines().nth(1).unwrap().split_whitespace().collect();
-    assert!(words.windows(2).any(|pair| pair == ["3", "alpha"]), "{listed}");
+    // The GPUs in use arrive by gossip, perhaps later than the states of the elements.
+    desk.run("until gpuvine jobs | grep -Eq ' 3 +alpha +alpha '; do :; done").await;
 }
