@@ -15,12 +15,15 @@ use super::input::{InputWindow, Limits};
 use crate::model::gang::Rendezvous;
 use crate::model::id::Attempt;
 use crate::model::stream::{Frame, Offer, Offsets, Output, ProtocolError, ToExecutor, ToHome};
-use crate::model::task::TaskId;
+use crate::model::task::{Outcome, TaskId};
 use crate::model::text::printable;
 use crate::model::time::Instant;
 
 /// Most characters of what an executor says about itself.
 const TEXT_MAX: usize = 200;
+
+/// Why a task is lost whose job has run before, on a node that has forgotten that.
+const INPUT_IS_GONE: &str = "an earlier attempt has read its input";
 
 /// What a new stream is for.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -79,6 +82,8 @@ pub struct HomeStream {
     /// The next byte of input to send, once the executor has said where to begin.
     cursor: Option<u64>,
     is_input_ended: bool,
+    /// Whether the task is stopped because an earlier attempt has read its input.
+    lacks_input: bool,
     is_acknowledged: bool,
 }
 
@@ -96,6 +101,7 @@ impl HomeStream {
             input: InputWindow::new(limits),
             cursor: None,
             is_input_ended: false,
+            lacks_input: false,
             is_acknowledged: false,
         }
     }
@@ -147,9 +153,14 @@ impl HomeStream {
             self.cursor = Some(offset + bytes.len() as u64);
             return Some(Frame::Data { output: None, offset, bytes });
         }
-        // What an earlier attempt has read is gone, and the rest alone would be wrong input.
-        let is_used_up = offset < self.input.taken();
-        let ends = (is_used_up || self.input.ends_at(offset)) && !self.is_input_ended;
+        // What an earlier attempt has read is gone. With the rest alone, or with no input, the
+        // command could succeed with a wrong result.
+        if offset < self.input.taken() && !self.lacks_input {
+            self.lacks_input = true;
+            self.stop(true);
+            return self.next_frame();
+        }
+        let ends = self.input.ends_at(offset) && !self.is_input_ended;
         self.is_input_ended |= ends;
         ends.then_some(Frame::Control(ToExecutor::StdinEof))
     }
@@ -183,7 +194,10 @@ impl HomeStream {
             ToHome::ConfirmHome { at, port, addresses } => {
                 Input::ConfirmHome { task, at, rendezvous: Rendezvous { port, addresses } }
             }
-            ToHome::Ended { outcome, at } => {
+            ToHome::Ended { mut outcome, at } => {
+                if self.lacks_input {
+                    outcome = Outcome::Lost { why: INPUT_IS_GONE.to_owned() };
+                }
                 // All output has arrived, unless the job goes to another node.
                 self.follow &= outcome.node_problem().is_some();
                 Input::Ended { task, outcome, at }
@@ -394,13 +408,20 @@ mod tests {
     }
 
     #[test]
-    fn a_later_attempt_does_not_wait_for_input_that_an_earlier_one_has_read() {
+    fn a_later_attempt_is_lost_if_an_earlier_one_has_read_its_input() {
         let mut home = HomeStream::new(LIMITS, true);
         home.input.push(b"yes\n");
         home.input.take(4);
         assert!(home.connected(task(2), open()));
         home.next_frame();
-        assert_eq!(home.next_frame(), Some(Frame::Control(ToExecutor::StdinEof)));
+        assert_eq!(home.next_frame(), Some(Frame::Control(ToExecutor::Stop { now: true })));
+        assert_eq!(home.next_frame(), None);
+
+        let at = crate::model::time::WallTime(0);
+        let success = ToHome::Ended { outcome: Outcome::Exited { code: 0 }, at };
+        let outcome = Outcome::Lost { why: INPUT_IS_GONE.to_owned() };
+        let told = home.receive(Frame::Control(success)).unwrap();
+        assert_eq!(told, Some(Input::Ended { task: task(2), outcome, at }));
     }
 
     #[test]
