@@ -12,7 +12,8 @@ use crate::client::progress::{Notice, TRY_AGAIN};
 use crate::clock;
 use crate::model::time::Duration;
 
-/// How long the homes of waiting jobs may take to say that they copy the results of a node.
+/// How long the homes of waiting jobs may take to say that they copy the results of a node. After
+/// that time `drain --wait` fails.
 const COPYING_BEGINS_WITHIN: Duration = Duration::from_secs(6);
 
 #[derive(Debug, clap::Args)]
@@ -43,11 +44,13 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     let Args { node, reason, wait } = args;
     let mut node = change(&Drain { node, drained: true, reason }, client, printer).await?;
     name_jobs(&node, client, printer).await;
+    let mut copied = Ok(());
     if wait {
         node = until_empty(node, client, printer).await?;
-        until_copied(&node, client, printer).await?;
+        copied = until_copied(&node, client, printer).await;
     }
     name_only_copies(&node, client, printer).await;
+    copied?;
     show(&node, printer)
 }
 
@@ -90,8 +93,8 @@ async fn until_empty(
     Ok(node)
 }
 
-/// Waits until other servers have the results that waiting jobs need of a node, as far as they can
-/// get them.
+/// Waits until other servers have the files that unended jobs need of a node. Fails if those files
+/// do not move, so that `&& gpuvine leave` leaves no job without its files.
 async fn until_copied(node: &NodeView, client: &Client, printer: &Printer) -> Result<(), Failure> {
     let takes_them =
         |other: &NodeView| other.state == NodeStatus::Serving && other.always_on == Some(true);
@@ -103,7 +106,7 @@ async fn until_copied(node: &NodeView, client: &Client, printer: &Printer) -> Re
     while clock::now() < until {
         let mut jobs = "other jobs".to_owned();
         if let Some(disk) = disk_of(node, client).await {
-            let Some(needed) = jobs_among(&disk.items, is_needed_result) else { break };
+            let Some(needed) = jobs_among(&disk.items, is_needed) else { return Ok(()) };
             jobs = needed;
             if disk.is_being_copied {
                 until = clock::now() + COPYING_BEGINS_WITHIN;
@@ -112,7 +115,9 @@ async fn until_copied(node: &NodeView, client: &Client, printer: &Printer) -> Re
         let what = || format!("waiting until no job needs {} for the results of {jobs}", node.name);
         notice.during(what, sleep(TRY_AGAIN)).await;
     }
-    Ok(())
+    let why = format!("{} is drained, but its files have not moved to another server", node.name);
+    let hint = "release or cancel the jobs that need them, or let those jobs wait for this node";
+    Err(Code::Failed.error(why).hint(hint).into())
 }
 
 /// `None` if the node does not answer.
@@ -121,9 +126,8 @@ async fn disk_of(node: &NodeView, client: &Client) -> Option<NodeDisk> {
     client.disks(&query).await.ok()?.nodes.pop()
 }
 
-/// A shared path has not ended. It stays on its node until its jobs have.
-const fn is_needed_result(item: &DiskItem) -> bool {
-    item.is_needed && item.ended.is_some()
+fn is_needed(item: &DiskItem) -> bool {
+    item.is_needed && item.kind != DiskKind::Running
 }
 
 fn jobs_among(items: &[DiskItem], is_meant: impl Fn(&DiskItem) -> bool) -> Option<String> {
@@ -144,8 +148,7 @@ pub(super) async fn name_only_copies(node: &NodeView, client: &Client, printer: 
     }
 
     let items = items.unwrap_or_default();
-    if let Some(jobs) = jobs_among(&items, |item| item.is_needed && item.kind != DiskKind::Running)
-    {
+    if let Some(jobs) = jobs_among(&items, is_needed) {
         printer.message(&format!("unended jobs need files that only {} has: {jobs}", node.name));
     }
     for (kind, what, fetch) in [

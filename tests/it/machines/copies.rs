@@ -76,11 +76,13 @@ async fn a_server_retires_after_a_later_stage_has_got_its_results() {
 
 #[deadline::test]
 #[ignore = "slow"]
-async fn a_drain_does_not_wait_for_a_pipeline_that_cannot_go_on() {
+async fn a_drain_fails_beside_a_pipeline_that_cannot_go_on() {
     let site = with_pipeline("--hold").await;
 
-    has(&site.run("on beta drain --wait").await, "unended jobs need files that only beta has");
-    site.run("gpuvine cancel second").await;
+    let told = site.run("fails on beta drain --wait").await;
+
+    has(&told, "unended jobs need files that only beta has");
+    site.run("gpuvine cancel second last; until on beta drain --wait; do :; done").await;
 }
 
 #[deadline::test]
