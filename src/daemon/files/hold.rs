@@ -22,6 +22,10 @@ const TRY_AGAIN: Backoff = Backoff::new(Duration::from_millis(100), Duration::fr
 /// How often they are asked. After that, the next change of the job's record starts it again.
 const TRIES: u32 = 100;
 
+/// How often in a row all nodes refuse before a home gives up. A node refuses, too, until it has
+/// heard of a new home. That takes far less than these tries, which last about six seconds.
+const REFUSALS_MAX: u32 = 7;
+
 /// The longest time between two requests of the core for the files of one job.
 const ASKED_AGAIN_WITHIN: Duration = Duration::from_secs(20);
 
@@ -138,6 +142,7 @@ impl Files {
         let _place = self.preparing.part(&format!("{manifest} of {home}"), 1).take().await;
         // The user may switch the home off as soon as it hears that they are here.
         let mut fetch = Fetch::new(store, manifest).durable();
+        let mut refusals = 0;
         for tries in 0..TRIES {
             let mut may_come = false;
             for node in nodes.iter().filter(|node| **node != self.me) {
@@ -150,8 +155,11 @@ impl Files {
                     }
                 }
             }
-            // A job would wait for results that have gone with the disk of its home.
-            if is_home && !may_come && matches!(first, ToSource::CarriedForJob(_)) {
+            // A job would wait for results that have gone with the disk of its home, or for files
+            // that only its `gpuvine run` had.
+            refusals = if may_come { 0 } else { refusals + 1 };
+            let are_results = matches!(first, ToSource::CarriedForJob(_));
+            if is_home && refusals >= if are_results { 1 } else { REFUSALS_MAX } {
                 break;
             }
             clock::sleep_until(Some(clock::now() + TRY_AGAIN.wait(tries))).await;

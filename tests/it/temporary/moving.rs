@@ -116,3 +116,28 @@ async fn a_job_moves_if_its_pod_leaves_during_the_installation() {
 
     has(&lab.run("on server undrain; gpuvine wait train; gpuvine logs train").await, "done");
 }
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_detached_job_ends_if_it_moves_and_only_its_command_had_its_files() {
+    let mut lab = Lab::new(GPU).await;
+    let building = lab.fifo("building");
+    let slow = format!("open({:?}, 'w').write('x'); time.sleep(600)", building.path);
+    if !crate::packages::add_slow_build(&lab.project, ("pod", &slow)) {
+        return;
+    }
+    lab.run("for i in 1 2 3 4; do head -c 20000000 /dev/urandom >part$i.txt; done").await;
+    lab.run("on server drain").await;
+    lab.add_pod("pod", &[]).await;
+    let run = "gpuvine run -J train --no-auto --deps requirements.txt wc -c part4.txt";
+    lab.run(&format!("exec >/dev/null 2>&1 </dev/null; {run} &")).await;
+    building.written().await;
+    lab.run("gpuvine detach train").await;
+
+    lab.pods[0].signal(Signal::TERM).unwrap();
+    lab.await_exit_of_pod().await;
+
+    let told = lab.run("on server undrain; gpuvine wait train || echo failed").await;
+    has(&told, "failed");
+    has(&told, "its files are not here any more");
+}
