@@ -24,8 +24,6 @@ def check_unit(lab, reference, unit, machine):
 
     values = {item: it for item, it in reference.initial.items() if files.unit_of(item) == unit}
     is_download = home and not values and not any(it.writer.named for it in home)
-    if allow(lab, "result of an earlier plain job", is_download):
-        return
     values |= {version.item: version.value for version in home}
     kept = {item: value for item, value in values.items() if value}
     found = files.items(lab.machines.project(machine), unit)
@@ -36,7 +34,9 @@ def check_unit(lab, reference, unit, machine):
         details = f"{item} on {machine} is {value}, not {kept.get(item)}, after {writers}"
         if value == kept.get(item):
             continue
-        if not files.is_free(item, kept):
+        if not files.is_free(item, kept) and not allow(
+            lab, "result of an earlier plain job", is_download
+        ):
             lab.fault("a job without results changes a local file", details)
         elif not brings_new_files or files.is_program(value):
             lab.fault("a file arrives unasked", details)
