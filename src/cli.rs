@@ -7,6 +7,7 @@ mod audit;
 mod autostart;
 mod cancel;
 mod clean;
+mod compare;
 mod completions;
 mod connect;
 mod copy;
@@ -118,6 +119,8 @@ enum Command {
     Cancel(cancel::Args),
     /// Remove files that jobs have left on the nodes
     Clean(clean::Args),
+    /// Show the arguments and the metrics of several jobs, the best one first
+    Compare(compare::Args),
     /// Print a completion script for a shell
     Completions(completions::Args),
     /// Make a service, or all models, available at an address on this machine
@@ -369,6 +372,7 @@ fn dispatch(
                 Err(failure) => run::deliver::tell(&failure, printer),
             }
         }
+        Command::Compare(args) => wait(compare::run(args, &globals.client()?, printer)),
         Command::Demo(args) => wait(demo::run(args, printer)),
         Command::Detach(args) => wait(detach::run(args, &globals.client()?, printer)),
         Command::Doctor(args) => wait(doctor::run(args, globals, printer)),

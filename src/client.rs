@@ -13,6 +13,7 @@
 //! - `submit`: sends all that to the daemon.
 //! - `transcript`, `failure`, `elements`: what a job has printed, and what that says about its end.
 
+pub(crate) mod comparison;
 pub(crate) mod edits;
 pub(crate) mod elements;
 mod error;

@@ -13,6 +13,7 @@ mod database;
 mod files;
 mod folder;
 mod format_1;
+mod metrics;
 mod mutator;
 mod node;
 mod streams;
@@ -45,13 +46,14 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 12] = [
+pub const TARGETS: [Target; 13] = [
     Target { name: "acts", seeds: acts::seeds, run: acts::run },
     Target { name: "board", seeds: board::seeds, run: board::run },
     Target { name: "database", seeds: database::seeds, run: database::run },
     Target { name: "files", seeds: files::seeds, run: files::run },
     Target { name: "handshake", seeds: auth::handshake_seeds, run: auth::handshake },
     Target { name: "messages", seeds: node::message_seeds, run: node::run },
+    Target { name: "metrics", seeds: metrics::seeds, run: metrics::run },
     Target { name: "records", seeds: node::record_seeds, run: node::run },
     Target { name: "streams", seeds: streams::seeds, run: streams::run },
     Target { name: "swim", seeds: node::swim_seeds, run: node::run },

@@ -9,7 +9,7 @@ mod cuda;
 mod mask;
 mod nvml;
 mod probe;
-mod simulated;
+pub(crate) mod simulated;
 
 use std::path::PathBuf;
 

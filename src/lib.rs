@@ -40,6 +40,8 @@ pub mod inside;
 #[cfg(feature = "daemon")]
 #[doc(hidden)]
 pub mod loopback;
+#[cfg(feature = "daemon")]
+mod metrics;
 pub mod model;
 #[cfg(feature = "daemon")]
 pub mod net;

@@ -145,13 +145,17 @@ impl Mesh {
         self.folder(node).with_extension("log")
     }
 
+    pub(crate) fn client(&self, node: &str) -> Client {
+        Client::new(self.folder(node).join("gpuvine.sock"))
+    }
+
     /// Asks the daemon of a node until `ask` returns something.
     pub(crate) async fn until<T>(
         &self,
         node: &str,
         ask: impl AsyncFn(&Client) -> Option<T>,
     ) -> Result<T> {
-        let client = Client::new(self.folder(node).join("gpuvine.sock"));
+        let client = self.client(node);
         let give_up_at = clock::now() + READY_WITHIN;
         while clock::now() < give_up_at {
             if let Some(answer) = ask(&client).await {

@@ -68,6 +68,7 @@ pub(crate) mod service_call;
 pub(crate) mod shell_command;
 pub mod signed;
 pub mod stream;
+pub(crate) mod sweep;
 pub mod task;
 #[doc(hidden)]
 pub mod temporary;

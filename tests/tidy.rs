@@ -80,7 +80,7 @@ fn lines_with(source: &Source, words: &[&str]) -> Vec<usize> {
 
 /// Allowed imports: each part, and the parts that it may import besides itself. Parts that are not
 /// listed (`cli`, `daemon`) may import everything; `cli` has a rule of its own.
-const IMPORTS: [(&str, &[&str]); 24] = [
+const IMPORTS: [(&str, &[&str]); 25] = [
     ("model", &[]),
     ("core::mesh", &["model"]),
     ("core::scheduler", &["model"]),
@@ -91,18 +91,19 @@ const IMPORTS: [(&str, &[&str]); 24] = [
     ("clock", &["model"]),
     ("config", &["model"]),
     ("wire", &["core::mesh", "model"]),
-    ("api", &["core", "model"]),
+    ("api", &["core", "metrics", "model"]),
     ("auth", &["core::mesh", "model", "wire"]),
     (
         "client",
         &[
-            "api", "clock", "config", "content", "fs", "model", "results", "runtime", "slurm",
-            "wire",
+            "api", "clock", "config", "content", "fs", "metrics", "model", "results", "runtime",
+            "slurm", "wire",
         ],
     ),
     ("results", &["api", "client", "clock", "content", "fs", "model", "runtime"]),
     ("proxy", &["api", "clock", "core::policy", "model", "runtime::os::guests", "wire"]),
     ("fs", &["model"]),
+    ("metrics", &["model"]),
     (
         "content",
         &[

@@ -1,5 +1,6 @@
 //! `gpuvine demo`
 
+use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, IsTerminal as _};
@@ -16,6 +17,7 @@ use super::output::Printer;
 use crate::api::client::Client;
 use crate::api::{Code, GpuStatus};
 use crate::client::progress::{Notice, TRY_AGAIN};
+use crate::gpu::simulated::LOAD_FILE;
 use crate::loopback::Mesh;
 use crate::model::time::Duration;
 use crate::runtime::environment::PATH;
@@ -34,7 +36,7 @@ const NODES: [[&str; 4]; 3] = [
 ];
 
 /// The node on which each job is submitted, its options, and its script.
-const JOBS: [(&str, &str, &str); 3] = [
+const JOBS: [(&str, &str, &str); 2] = [
     (
         "workstation",
         "--name llama --gpus a100:2 --time 2h",
@@ -48,22 +50,25 @@ nvidia-smi -L | grep -q A100 && exit
 echo "torch.OutOfMemoryError: CUDA out of memory. Tried to allocate 30 GiB (simulated)" >&2
 exit 1"#,
     ),
-    (
-        LAPTOP,
-        "--name sweep --gpus rtx4090:1 --array 0-11%1",
-        r#"echo "simulated training with seed $SLURM_ARRAY_TASK_ID"; sleep 30; echo done"#,
-    ),
 ];
 
-/// How many GPUs these jobs use once `too-big` has failed.
-const BUSY_GPUS: usize = 3;
+/// The sweep that runs in `examples/sweep`. Its pauses let the user watch the curves grow.
+const SWEEP: &str = "submit --name sweep --notify none --gpus rtx4090:1 --array 0-5%1 \
+                     --each lr=0.3,0.01,0.03,0.1,1,10 python3 train.py --lr {lr} --pause 0.25";
 
-/// The README's training.
-const EXAMPLE: [(&str, &str); 3] = [
-    (".gitignore", include_str!("../../examples/finetune/.gitignore")),
-    ("requirements.txt", include_str!("../../examples/finetune/requirements.txt")),
-    ("train.py", include_str!("../../examples/finetune/train.py")),
+/// How many GPUs the jobs use without the sweep, once `too-big` has failed.
+const BUSY_GPUS: usize = 2;
+
+/// The README's trainings.
+const EXAMPLES: [(&str, &str); 4] = [
+    ("finetune/.gitignore", include_str!("../../examples/finetune/.gitignore")),
+    ("finetune/requirements.txt", include_str!("../../examples/finetune/requirements.txt")),
+    ("finetune/train.py", include_str!("../../examples/finetune/train.py")),
+    ("sweep/train.py", include_str!("../../examples/sweep/train.py")),
 ];
+
+/// How often the simulated load changes.
+const LOAD_EVERY: Duration = Duration::from_secs(2);
 
 /// The variable that only the demo's shell has, and not the daemons.
 const SHELL: &str = "GPUVINE_DEMO_SHELL";
@@ -80,9 +85,10 @@ compute on the CPU. You are ada, on the laptop. Try:
 
   gpuvine gpus                   # who uses which GPU
   gpuvine run -- nvidia-smi -L   # a first job
+  gpuvine compare sweep          # the loss with six learning rates
   gpuvine why too-big            # why a job has failed
   gpuvine top                    # GPUs, jobs and logs; q quits
-  cd examples/finetune && gpuvine run python train.py   # downloads PyTorch
+  cd examples/sweep && gpuvine run python3 train.py     # a small training
 
 `exit` removes the mesh and all files in this directory.";
 
@@ -137,7 +143,10 @@ pub(crate) async fn run(args: Args, printer: &Printer) -> Result<Exit, Failure> 
         printer.message(&format!("a mesh with simulated GPUs is running; its page: {url}"));
     }
 
-    let exit = shell(&mesh, &args.command, &mut signals).await;
+    let exit = tokio::select! {
+        exit = shell(&mesh, &args.command, &mut signals) => exit,
+        never = simulate_load(&mesh) => match never {},
+    };
     let root = mesh.root().to_owned();
     let removing = spawn::blocking(move || drop(mesh));
     let _ =
@@ -160,12 +169,11 @@ async fn set_up(mesh: &mut Mesh) -> Result<String, Failure> {
     }
     mesh.settle().await?;
 
-    let example = work_folder(mesh).join("examples/finetune");
-    fs::create_dir_all(&example)?;
-    for (name, text) in EXAMPLE {
-        fs::write(example.join(name), text)?;
+    let examples = work_folder(mesh).join("examples");
+    for (path, text) in EXAMPLES.map(|(path, text)| (examples.join(path), text)) {
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        fs::write(path, text)?;
     }
-
     let log = mesh.root().join("web.log");
     mesh.start(LAPTOP, &["web"], &log)?;
     for (node, options, script) in JOBS {
@@ -175,15 +183,47 @@ async fn set_up(mesh: &mut Mesh) -> Result<String, Failure> {
         mesh.run(node, &arguments).await?;
     }
 
+    let has_python = find_program("python3".as_ref(), PATH.as_ref()).is_some();
+    if has_python {
+        let mut submit = mesh.command(LAPTOP, std::env::current_exe()?);
+        submit.args(SWEEP.split_whitespace()).current_dir(examples.join("sweep"));
+        let told = tokio::process::Command::from(submit).kill_on_drop(true).output().await?;
+        if !told.status.success() {
+            let why = String::from_utf8_lossy(&told.stderr);
+            return Err(Code::Failed
+                .error(format!("cannot submit the sweep: {}", why.trim()))
+                .into());
+        }
+    }
+    let busy = BUSY_GPUS + usize::from(has_python);
     // The laptop hears of the other nodes' tasks with a delay.
     let sees_jobs = async |client: &Client| {
         let gpus = client.gpus().await.ok()?;
-        (gpus.iter().filter(|gpu| gpu.state != GpuStatus::Free).count() >= BUSY_GPUS).then_some(())
+        (gpus.iter().filter(|gpu| gpu.state != GpuStatus::Free).count() >= busy).then_some(())
     };
     mesh.until(LAPTOP, sees_jobs).await?;
 
     let link = timeout(PATIENCE, link_in(&log)).await;
     Ok(link.map_err(|_| Code::CannotListen.error("the page of the demo has not started"))?)
+}
+
+/// Lets each GPU that has a job look busy.
+async fn simulate_load(mesh: &Mesh) -> Infallible {
+    let client = mesh.client(LAPTOP);
+    loop {
+        let gpus = client.gpus().await.unwrap_or_default();
+        for [node, ..] in NODES {
+            let busy = gpus.iter().filter(|gpu| gpu.node_name == node && gpu.job.is_some());
+            let lines = busy.map(|gpu| {
+                let (mib, percent) =
+                    ((gpu.memory_bytes >> 20) * 3 / 4, rand::random_range(78..100));
+                format!("{} 0 {mib} {percent}\n", gpu.index)
+            });
+            // Without the file, the GPUs have no load.
+            let _ = fs::write(mesh.folder(node).join(LOAD_FILE), lines.collect::<String>());
+        }
+        sleep(LOAD_EVERY).await;
+    }
 }
 
 async fn link_in(log: &Path) -> String {

@@ -10,7 +10,7 @@ use super::short_help::COMMON_OPTIONS;
 /// The commands by what people do, the everyday ones first. `clap` cannot group subcommands.
 pub(super) const GROUPS: [(&str, &[&str]); 11] = [
     ("Run jobs", &["run", "submit", "rerun", "shell", "gpus"]),
-    ("Follow jobs", &["jobs", "logs", "why", "show", "attach", "wait", "cancel"]),
+    ("Follow jobs", &["jobs", "logs", "why", "compare", "show", "attach", "wait", "cancel"]),
     ("Watch the mesh", &["top", "web", "usage", "events"]),
     (
         "Work with a job",
@@ -72,7 +72,7 @@ const OPTION_GROUPS: [(&str, &str); 10] = [
     ),
     ("File options", "project no_upload chdir sync no_sync out_shared fresh upload_max"),
     ("Environment options", "deps refresh entrypoint shm_size service pass_key"),
-    ("Scheduling options", "after array begin hold priority"),
+    ("Scheduling options", "after array each begin hold priority"),
     ("Restart options", "retries no_retry_on restart_on preemptible grace signal"),
     ("Multi-node options", "nodes ntasks_per_node keep_going label"),
     ("Output options", "output error tty quiet notify notify_on"),

@@ -5,15 +5,19 @@ mod filter;
 use std::collections::HashSet;
 use std::io::{self, IsTerminal as _};
 
+use futures::future::join_all;
+use tokio::time::timeout;
+
 use self::filter::Filter;
 use super::exit::{Exit, Failure};
 use super::output::{Narrow, Printer, ago};
 use crate::api::client::{Client, ClientError, keep_one_of_each};
 use crate::api::{Code, JobReason, JobStatus, JobView, messages};
+use crate::client::comparison::progress_of;
 use crate::clock;
 use crate::model::order::Order as _;
 use crate::model::text::shorten;
-use crate::model::time::WallTime;
+use crate::model::time::{Duration, WallTime};
 use crate::results::arrival;
 
 /// Most ended jobs that are listed in a terminal, unless its user has chosen which ones.
@@ -21,6 +25,10 @@ const ENDED_MAX: usize = 20;
 
 /// Most characters of a reason. `gpuvine why` prints all of it.
 const REASON_MAX: usize = 120;
+
+/// Most jobs whose metrics are read, and how long the list waits for them.
+const PROGRESS_MAX: usize = 32;
+const PROGRESS_WITHIN: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -68,6 +76,9 @@ pub(crate) async fn run(
             printer.message(&format!("{earlier} jobs that ended earlier are not listed: {how}"));
         }
     }
+    if !printer.json {
+        add_progress(&mut jobs, client).await;
+    }
     let now = clock::wall().secs();
     printer.value(&jobs, |jobs| match jobs.len() {
         0 if known > 0 => format!("no matching jobs ({known} others)"),
@@ -76,6 +87,23 @@ pub(crate) async fn run(
         }
         _ => table_with(&["HOME", "OWNER"], jobs, now, printer),
     })
+}
+
+/// Gives the latest running jobs their step and their loss as a reason, if they have no other.
+async fn add_progress(jobs: &mut [JobView], client: &Client) {
+    let client = &client.clone().tell(|_| ());
+    // Only the user of a job gets its command.
+    let own = jobs.iter_mut().rev().filter(|job| job.command.is_some() && may_train(job));
+    let asked = own.take(PROGRESS_MAX).map(async |job| {
+        job.reason = progress_of(&job.id, client).await;
+    });
+    // The list is complete without them.
+    let _ = timeout(PROGRESS_WITHIN, join_all(asked)).await;
+}
+
+/// Whether a list shows the step and the loss of a job.
+pub(super) fn may_train(job: &JobView) -> bool {
+    job.state == JobStatus::Running && job.array.is_none() && job.reason.is_none()
 }
 
 /// Leaves out all ended jobs but the latest, and returns how many.

@@ -184,6 +184,16 @@ pub(crate) fn ago(time: Option<&str>, now: u64) -> String {
     }
 }
 
+/// Spreadsheets run a cell that begins with `=`, `+`, `-` or `@`, unless a `'` precedes it. In many
+/// languages they also begin a cell after `;`.
+pub(super) fn without_formulas(text: &str) -> String {
+    let guard = |part: &str| match part.trim_start_matches([' ', '"']).chars().next() {
+        Some('=' | '+' | '-' | '@') => format!("'{part}"),
+        _ => part.to_owned(),
+    };
+    printable(text).split(';').map(guard).collect::<Vec<_>>().join(";")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

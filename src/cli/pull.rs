@@ -86,6 +86,7 @@ async fn get(
         wants_all: args.all,
         has_ended: known.as_ref().is_none_or(|job| job.state.is_ended()),
         has_succeeded: known.as_ref().is_some_and(|job| job.state == JobStatus::Succeeded),
+        is_sweep: known.as_ref().is_some_and(|job| job.details.sweep.is_some()),
         has_shared: false,
         has_more: false,
         is_indexed: false,
@@ -248,6 +249,8 @@ struct Pull<'a> {
     /// False if the job is known to be unfinished.
     has_ended: bool,
     has_succeeded: bool,
+    /// A file of the project that a run of a sweep has changed has moved, and is not deleted.
+    is_sweep: bool,
     /// Whether the job has shared paths. Its tasks then need not have any result.
     has_shared: bool,
     /// Whether the job has written files that were not asked for.
@@ -439,7 +442,7 @@ impl Pull<'_> {
             id: element.map_or(&self.job, |element| &element.id).clone(),
             suffix: element.map_or_else(|| format!("job-{job}"), |element| element.suffix.clone()),
             has_succeeded: !self.is_indexed || self.has_succeeded,
-            deletes,
+            deletes: deletes && !self.is_sweep,
             is_pulled: true,
             is_backup: service.is_some(),
             ..Origin::default()

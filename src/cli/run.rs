@@ -119,7 +119,7 @@ impl Args {
         if self.view.label && job.options.nodes.is_none() && !job.is_for_slurm {
             return Err(Failure::usage("--label needs --nodes"));
         }
-        if !self.view.port.is_empty() && job.options.array.is_some() {
+        if !self.view.port.is_empty() && job.options.is_array() {
             return Err(Failure::usage("--port cannot be used with --array: leave out one"));
         }
         sources::add_secrets(&mut job.options, secret::all()?);
@@ -165,7 +165,7 @@ pub(super) async fn run(
     let mut followers = Followers::of(&job.options, &mut view)?;
     let quiet = view.quiet;
     // Only a detached job can give way, so `run` submits it and then attaches to it.
-    let attaches = job.options.preemptible && !job.options.detach && job.options.array.is_none();
+    let attaches = job.options.preemptible && !job.options.detach && !job.options.is_array();
     job.options.detach |= attaches;
     let hint = job.is_for_slurm.then(|| rejection_hint(&job.options));
     let sender = Sender { client, progress: printer, quiet };

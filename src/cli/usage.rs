@@ -6,13 +6,13 @@ use std::io;
 
 pub(super) use self::summary::{of_long_job, summary, tell};
 use super::exit::{Exit, Failure};
-use super::output::{Narrow, Printer};
+use super::output::{Narrow, Printer, without_formulas};
 use crate::api::client::Client;
 use crate::api::history::{Usage, UsageBy, UsageQuery, UsageRow};
 use crate::api::{GpuView, messages};
 use crate::client::when;
 use crate::clock;
-use crate::model::text::{NAME_RULE, is_name, printable};
+use crate::model::text::{NAME_RULE, is_name};
 use crate::model::time::WallTime;
 
 const HOUR_SECS: f64 = 3_600.0;
@@ -262,16 +262,6 @@ fn to_csv(usage: &Usage, by: By) -> anyhow::Result<String> {
         writer.write_record(by.cells(row).map(|cell| without_formulas(&cell)).chain(figures))?;
     }
     Ok(String::from_utf8(writer.into_inner().map_err(|error| error.into_error())?)?)
-}
-
-/// Spreadsheets run a cell that begins with `=`, `+`, `-` or `@`, unless a `'` precedes it. In many
-/// languages they also begin a cell after `;`.
-fn without_formulas(text: &str) -> String {
-    let guard = |part: &str| match part.trim_start_matches([' ', '"']).chars().next() {
-        Some('=' | '+' | '-' | '@') => format!("'{part}"),
-        _ => part.to_owned(),
-    };
-    printable(text).split(';').map(guard).collect::<Vec<_>>().join(";")
 }
 
 /// A share from 0 to 1, e.g. `87%`.

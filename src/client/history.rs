@@ -29,6 +29,7 @@ use crate::model::array::Indexes;
 use crate::model::cbor;
 use crate::model::id::JobId;
 use crate::model::shell_command::ShellCommand;
+use crate::model::sweep::Sweep;
 use crate::model::text::printable;
 use crate::model::time::{Duration, WallTime};
 
@@ -81,6 +82,8 @@ pub(crate) struct Submission {
     pub(crate) repeats: Option<String>,
     /// Set if the job repeats only some elements of an array.
     pub(crate) part: Option<Part>,
+    /// Set if the job has `--each`. Its reruns have the same places for their results.
+    pub(crate) sweep: Option<Box<Sweep>>,
     /// See [`lock`]. It is held at least until this submission is saved.
     #[serde(skip)]
     pub(crate) lock: Option<Arc<File>>,

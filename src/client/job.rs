@@ -37,6 +37,7 @@ use crate::model::gpu_spec::GpuSpec;
 use crate::model::memory_size;
 use crate::model::request::PRIORITY_MAX;
 use crate::model::shell_command::ShellCommand;
+use crate::model::sweep::Each;
 use crate::model::task::Warning;
 use crate::model::time::WallTime;
 use crate::slurm::processes::Processes;
@@ -149,6 +150,11 @@ pub(crate) struct JobOptions {
     /// most 10 at the same time. Implies -d
     #[arg(long, value_name = "INDEXES")]
     pub(crate) array: Option<Array>,
+    /// Run the command once for each value, with {NAME} replaced by it, e.g. lr=1e-3,3e-4 or
+    /// seed=0..2; can be repeated for all combinations. Each run has its own results in sweeps/.
+    /// Implies -d
+    #[arg(long, value_name = "NAME=VALUES")]
+    pub(crate) each: Vec<Each>,
     /// Restart the job up to N times if it fails, unless it has reached its time limit
     #[arg(long, value_name = "N")]
     pub(crate) retries: Option<u32>,
@@ -287,7 +293,7 @@ pub(crate) struct JobOptions {
 
 merge_fields!(JobOptions:
     gpus nodes ntasks_per_node shares keep_going gpu_model gpu_mem share gpu_cap filter node
-    exclude exclusive cpus mem time signal begin hold after array retries restart_on priority
+    exclude exclusive cpus mem time signal begin hold after array each retries restart_on priority
     preemptible grace
     name chdir project no_upload data out out_shared named_by_project variables_of_project
     is_explained piped_script auto no_auto assignments
@@ -356,6 +362,11 @@ impl JobOptions {
     /// Whether the job gets a copy of the project, if there is one.
     pub(crate) const fn sends_project(&self) -> bool {
         !self.no_upload && self.chdir.is_none()
+    }
+
+    /// Whether the job is an array, or becomes one through `--each`.
+    pub(crate) const fn is_array(&self) -> bool {
+        self.array.is_some() || !self.each.is_empty()
     }
 
     pub(crate) fn has_several_nodes(&self) -> bool {

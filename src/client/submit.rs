@@ -3,11 +3,13 @@
 mod drafting;
 mod interactive;
 mod recording;
+mod sweep;
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 pub(crate) use self::drafting::Draft;
+use self::sweep::NewFolder;
 use super::Error;
 use super::history::{Submission, advice, left_elements};
 use super::inference::Reason;
@@ -60,6 +62,7 @@ pub(crate) struct Ready {
     /// To be saved when the job has an id, if it has results.
     pub(crate) expected: Option<Expected>,
     pub(crate) sent: Box<Sent>,
+    new_folder: NewFolder,
 }
 
 /// What `--explain` prints.
@@ -336,6 +339,7 @@ impl Sender<'_> {
             startup,
             expected,
             sent: sent.into(),
+            new_folder: draft.new_folder,
         })
     }
 
@@ -367,7 +371,7 @@ impl Sender<'_> {
 
     async fn accepted(
         &self,
-        Ready { submit, submission, expected, .. }: &Ready,
+        Ready { submit, submission, expected, new_folder, .. }: &Ready,
     ) -> Result<JobView, Error> {
         let send = async |client: &Client| client.submit(submit).await;
         let accepted = when_ready(self.notice(), async || self.client.until_answered(send).await);
@@ -379,6 +383,9 @@ impl Sender<'_> {
         };
         let mut notice = Notice::new(self.progress, self.quiet || submit.files.is_none());
         let job = notice.during(|| what.into(), Box::pin(accepted)).await?;
+        if job.state != JobStatus::Rejected {
+            new_folder.keep();
+        }
         if let Some(submission) = submission.clone() {
             submission.save(&job, self.progress);
         }

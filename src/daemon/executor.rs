@@ -20,6 +20,7 @@ mod kept;
 pub(super) mod launch;
 pub(super) mod lending;
 pub(super) mod local_tasks;
+pub(super) mod metrics;
 pub(super) mod moving;
 mod owner;
 mod stages;
@@ -112,6 +113,7 @@ pub(crate) struct Executor {
     pub(crate) launcher: Arc<Launcher>,
     /// Checks the credentials in mandates.
     pub(super) members: Arc<AdmissionPolicy>,
+    pub(super) read_outputs: metrics::ReadOutputs,
 }
 
 impl Executor {

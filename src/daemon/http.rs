@@ -393,6 +393,7 @@ fn with_layers(router: Router<Api>, api: Api) -> Router {
         .route("/v1/jobs/{job}/hold", post(jobs::hold))
         .route("/v1/jobs/{job}/input", post(jobs::lasting::input))
         .route("/v1/jobs/{job}/logs", get(logs::logs))
+        .route("/v1/jobs/{job}/metrics", get(jobs::metrics::metrics))
         .route("/v1/jobs/{job}/release", post(jobs::release))
         .route("/v1/jobs/{job}/requeue", post(changes::requeue))
         .route("/v1/jobs/{job}/revision", get(revision::get))

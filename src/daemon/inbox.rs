@@ -333,6 +333,8 @@ pub(crate) struct Named {
     pub(crate) owner: String,
     pub(crate) realm: Realm,
     pub(crate) is_ended: bool,
+    /// Whether only its script has that name.
+    pub(crate) is_script: bool,
 }
 
 /// A job that a user submits.

@@ -140,7 +140,11 @@ async fn serve(mut config: Config, lifetime: Lifetime, ready: impl FnOnce(Ready)
     let (launcher, isolation) =
         launcher(&config, &member, &name, &inbox, (job_files, gpus), to_services).await?;
     watch_gpus(Arc::clone(&launcher), &config);
-    let executor = Executor { launcher: Arc::clone(&launcher), members: Arc::clone(&policy) };
+    let executor = Executor {
+        launcher: Arc::clone(&launcher),
+        members: Arc::clone(&policy),
+        read_outputs: Default::default(),
+    };
 
     let (remote_clients_in, remote_clients) = mpsc::channel(API_STREAMS_MAX);
     let streams = Streams { me, own: Arc::clone(&member.own), net, executor, links };

@@ -56,6 +56,7 @@ short_runs! {
     files: 400,
     handshake: 100,
     messages: 200,
+    metrics: 1000,
     records: 150,
     streams: 1500,
     swim: 150,

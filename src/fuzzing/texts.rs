@@ -14,6 +14,7 @@ use crate::model::filter::{Capability, Filter};
 use crate::model::gpu_spec::GpuSpec;
 use crate::model::id::{JobId, MeshId, NodeId, split_element};
 use crate::model::memory_size;
+use crate::model::sweep::Each;
 use crate::model::text::{is_printable, printable_bytes};
 use crate::model::time::WallTime;
 
@@ -37,6 +38,7 @@ pub(super) fn run(input: &[u8]) -> bool {
         parses::<Filter>(text),
         parses::<Array>(text),
         parses::<Capability>(text),
+        parses::<Each>(text),
         parses::<FileHash>(text),
         parses::<JobId>(text),
         parses::<MeshId>(text),
@@ -62,6 +64,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         "a || b && !(c | node != beta)",
         "desk = 'room 3' & capability > 8.0 & model !~ \"A100\"",
         "0-20:4,31,33%10",
+        "lr=1e-3,[1,2],-2..3,a\\,b",
         "8.0",
         "3f9k00000000",
         "3f9k00000000.7",

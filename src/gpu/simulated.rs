@@ -10,6 +10,9 @@ use crate::model::card::is_amd;
 use crate::model::id::{GpuUuid, NodeId, SIMULATED_GPU};
 use crate::model::shell_command::ShellCommand;
 
+/// The file in the state directory that says how the GPUs are used.
+pub(crate) const LOAD_FILE: &str = "simulated-processes";
+
 /// Most GPUs that one machine can have.
 const GPUS_MAX: u32 = 64;
 
@@ -106,15 +109,16 @@ fn capability(model: &str) -> u16 {
 impl Simulated {
     /// Their current state. The UUIDs are derived from the node id, so that they are unique and
     /// stable across restarts. `used` is a file with the processes of other programs: one line per
-    /// process, with the GPU's index, the process id and MiB of memory, e.g. `0 4711 21504`. The
-    /// file may be absent.
+    /// process, with the GPU's index, the process id and MiB of memory, e.g. `0 4711 21504`. A
+    /// fourth number is the utilization, and the process 0 stands for a job. The file may be
+    /// absent.
     pub(crate) fn read(&self, node: NodeId, used: &Path) -> Reading {
-        let (owner, used) = (node.short(), processes(used));
+        let (owner, used) = (node.short(), loads(used));
         let models = self.0.iter().flat_map(|kind| (0..kind.count).map(move |_| kind));
         let gpus = (0..).zip(models).map(|(index, kind)| {
-            let processes: Vec<Process> =
-                used.iter().filter(|(gpu, _)| *gpu == index).map(|(_, process)| *process).collect();
-            let memory = processes.iter().filter_map(|process| process.memory_bytes).sum();
+            let loads = used.iter().filter(|load| load.index == index);
+            let memory = loads.clone().filter_map(|load| load.process.memory_bytes).sum();
+            let processes = loads.clone().map(|load| load.process).filter(|it| it.pid != Some(0));
             Device {
                 uuid: GpuUuid(format!("{SIMULATED_GPU}{owner}-{index}")),
                 index,
@@ -123,9 +127,9 @@ impl Simulated {
                 memory_bytes: kind.gib << 30,
                 memory_free_bytes: Some((kind.gib << 30).saturating_sub(memory)),
                 // A task computes on the CPU, so a utilization of 0 would call it idle.
-                utilization: (!processes.is_empty()).then_some(99),
+                utilization: loads.map(|load| load.utilization).max(),
                 files: Some(Vec::new()),
-                processes,
+                processes: processes.collect(),
                 ..Device::default()
             }
         });
@@ -145,14 +149,22 @@ impl Simulated {
     }
 }
 
-/// The processes in such a file, each with the index of its GPU. Ignores invalid lines.
-fn processes(file: &Path) -> Vec<(u32, Process)> {
+/// One line of such a file.
+struct Load {
+    index: u32,
+    process: Process,
+    utilization: u8,
+}
+
+/// The valid lines of such a file.
+fn loads(file: &Path) -> Vec<Load> {
     let process = |line: &str| {
         let mut numbers = line.split_ascii_whitespace().map(str::parse::<u32>);
         let mut next = || numbers.next()?.ok();
         let (index, pid, mib) = (next()?, next()?, next()?);
         let memory_bytes = Some(u64::from(mib) << 20);
-        Some((index, Process { pid: Some(pid), memory_bytes, graphics: false }))
+        let process = Process { pid: Some(pid), memory_bytes, graphics: false };
+        Some(Load { index, process, utilization: next().unwrap_or(99).min(100) as u8 })
     };
     let text = std::fs::read_to_string(file).unwrap_or_default();
     text.lines().filter_map(process).collect()

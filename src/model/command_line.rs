@@ -156,6 +156,9 @@ pub struct Details {
     /// Whether only its `gpuvine run` had some of its files when it got holders.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) lends_files: bool,
+    /// Set if it has `--each`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) sweep: Option<Box<super::sweep::Sweep>>,
     /// Set if it is preemptible: the seconds that it has to save its work. All users see this field
     /// and the following ones.
     #[serde(skip_serializing_if = "is_default")]
@@ -344,10 +347,31 @@ impl CommandLine {
 
     /// The command without the options, in one line, for lists.
     pub fn command(&self) -> String {
-        let command = self.words.iter().skip_while(|word| *word != "--").skip(1);
-        let words = command.flat_map(|word| word.split_whitespace());
+        let words = self.command_words().iter().flat_map(|word| word.split_whitespace());
         shorten(words.collect::<Vec<_>>().join(" "), SHORT)
     }
+
+    pub(crate) fn command_words(&self) -> &[String] {
+        self.words.splitn(2, |word| word == "--").nth(1).unwrap_or_default()
+    }
+
+    /// Whether a user would mean this command by the path or the name of a script.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn runs_script(&self, named: &str) -> bool {
+        let script = script_of(self.command_words()).filter(|_| !named.is_empty());
+        script.is_some_and(|script| std::path::Path::new(script).ends_with(named))
+    }
+}
+
+/// The first word of a command that names a script.
+#[cfg(feature = "daemon")]
+pub(crate) fn script_of(words: &[String]) -> Option<&str> {
+    let is_script = |word: &&str| {
+        let extension = word.rsplit_once('.').map(|(_, extension)| extension);
+        matches!(extension, Some("py" | "sh" | "R" | "jl" | "lua" | "ipynb"))
+            && !word.contains([' ', '='])
+    };
+    words.iter().map(String::as_str).find(is_script)
 }
 
 #[cfg(test)]

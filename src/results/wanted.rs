@@ -105,6 +105,7 @@ pub(crate) fn tell_unseen(args: &JobOptions, has_project: bool, progress: &dyn P
         );
     }
     if args.array.is_some()
+        && args.each.is_empty()
         && !args.preemptible
         && args.out_shared.is_empty()
         && (args.retries.is_some() || args.restart_on.is_some())

@@ -11,6 +11,7 @@ mod hub;
 mod image;
 mod packages;
 mod places;
+mod progress;
 mod python;
 mod torch;
 
@@ -20,7 +21,6 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, ExitCode, Output, Stdio};
-use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +32,7 @@ pub(crate) use self::packages::{
     CUDA_FOR_CONDA, INSTALLER, UV_MIN, conda_name, find_installer, find_installer_of_user,
     installers_of_user, is_for_conda,
 };
+use self::progress::telling;
 pub(crate) use self::python::site_packages;
 use super::environment::Variable;
 use super::os::architecture;
@@ -44,7 +45,6 @@ use crate::model::grant::Refusal;
 use crate::model::platform::Requirements;
 use crate::model::task::Unprepared;
 use crate::model::text::printable;
-use crate::model::time::Duration;
 use crate::runtime::environment::install_options;
 
 /// First argument that makes this program prepare a task.
@@ -58,9 +58,6 @@ const NO_LIST: &str = "--no-list";
 
 /// The exit code if that fails, as with `podman run`.
 const FAILED: u8 = 125;
-
-/// The user hears about steps that take longer.
-const SLOW: Duration = Duration::from_secs(1);
 
 /// What the tools say if the node has a problem, and the problem. Anything else is about what the
 /// user wants.
@@ -440,27 +437,12 @@ fn kernel_cache() -> Option<std::path::PathBuf> {
 
 /// Runs a program that prepares a task. If that takes long, tells the user what it does.
 fn run(command: &mut Command, what: String) -> io::Result<Output> {
-    telling(what, || output(command))
+    telling(what, None, || output(command))
 }
 
 /// Runs a program without input, and collects what it prints.
 fn output(command: &mut Command) -> io::Result<Output> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).output()
-}
-
-/// Does a step of the preparation. If that takes long, tells the user what it is.
-fn telling<T>(what: String, step: impl FnOnce() -> T) -> T {
-    let (done, is_done) = sync_channel::<()>(0);
-    let talk = std::thread::spawn(move || {
-        if is_done.recv_timeout(SLOW) == Err(RecvTimeoutError::Timeout) {
-            tell(&format!("preparing the environment: {what}"));
-        }
-    });
-    let result = step();
-    drop(done);
-    // Only a process with one thread can enter a container.
-    let _ = talk.join();
-    result
 }
 
 /// The id of this task's job. The elements of an array count as one job.

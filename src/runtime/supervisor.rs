@@ -28,6 +28,7 @@ mod sandbox;
 mod server;
 mod signals;
 mod stopping;
+mod sweep;
 mod temporary;
 mod timer;
 mod unsaved;

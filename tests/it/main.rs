@@ -92,6 +92,7 @@ mod streams;
 mod supervisor;
 mod support;
 mod survival;
+mod sweeps;
 mod task_home;
 mod temporary;
 mod terminal;

@@ -9,7 +9,7 @@ from ._errors import Error, JobError, RemoteError, RemoteTraceback, Unreachable
 from ._executor import Executor, future, submit
 from ._future import Future
 from ._options import Options
-from ._views import Gpu, Job, Service, cancel, gpus, jobs, logs, services
+from ._views import Gpu, Job, Run, Service, cancel, compare, gpus, jobs, logs, services
 
 __all__ = [
     "Error",
@@ -21,9 +21,11 @@ __all__ = [
     "Options",
     "RemoteError",
     "RemoteTraceback",
+    "Run",
     "Service",
     "Unreachable",
     "cancel",
+    "compare",
     "connect",
     "future",
     "gpus",

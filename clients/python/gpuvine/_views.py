@@ -1,8 +1,9 @@
-"""Lists jobs, GPUs and services, reads output, and cancels jobs."""
+"""Lists jobs, GPUs and services, reads output and metrics, and cancels jobs."""
 
 from __future__ import annotations
 
 import json
+import math
 import warnings
 from dataclasses import dataclass, field, fields
 from typing import Any, Literal
@@ -59,6 +60,18 @@ class Service:
     raw: dict[str, Any] = field(repr=False, compare=False)
 
 
+@dataclass(frozen=True)
+class Run:
+    """A row of `gpuvine compare`. `raw` has all its values, with the curves."""
+
+    id: str
+    state: str
+    arguments: dict[str, str] = field(hash=False)
+    metrics: dict[str, float] = field(hash=False)
+    results: str | None
+    raw: dict[str, Any] = field(repr=False, compare=False)
+
+
 def jobs(*, state: str | None = None, owner: str | None = None) -> list[Job]:
     """The jobs of the mesh, the oldest first.
 
@@ -100,6 +113,18 @@ def services() -> list[Service]:
     return [Service(**values(Service, view)) for view in Daemon.find().run(["services"])]
 
 
+def compare(*jobs: str | int, sort: str | None = None, best: bool = False) -> list[Run]:
+    """The runs that `gpuvine compare` shows, the best one first.
+
+    Each metric has its last value, or with `best` its best one.
+    """
+    options = [f"--sort={sort}"] * (sort is not None) + ["--best"] * best
+    table = Daemon.find().run(["compare", *options, "--", *map(str, jobs)])
+    for why in table["missing"]:
+        warnings.warn(f"some values are missing: {why}", stacklevel=2)
+    return [run_of(view) for view in table["runs"]]
+
+
 def logs(
     job: str | int, *, stream: Literal["stdout", "stderr", "both"] = "both", tail: int | None = None
 ) -> str:
@@ -138,5 +163,10 @@ def job_of(view: View) -> Job:
     return Job(**values(Job, view))
 
 
-def values(kind: type[Job | Gpu | Service], view: View) -> dict[str, Any]:
+def run_of(view: View) -> Run:
+    metrics = {name: math.nan if value is None else value for name, value in view["values"].items()}
+    return Run(**{**values(Run, view), "metrics": metrics})
+
+
+def values(kind: type[Job | Gpu | Run | Service], view: View) -> dict[str, Any]:
     return {**{it.name: view.get(it.name) for it in fields(kind)}, "raw": view}

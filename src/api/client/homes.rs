@@ -250,11 +250,12 @@ impl Client {
             let (id, text) = without_index(job, text);
             id.eq_ignore_ascii_case(text) || job.number.to_string() == text
         };
-        let is_named = |job: &JobView| !is_id(job) && without_index(job, text).1 == job.name;
+        let has_name = |job: &JobView| !is_id(job) && without_index(job, text).1 == job.name;
+        let is_named = |job: &JobView| has_name(job) || job.runs_script(without_index(job, text).1);
         // A name means a job that has not ended, wherever it is, or else the latest. It is more
         // than the start of an id.
         let (mut found, unknown) = match self.job(text).await {
-            Ok(job) if is_id(&job) || is_named(&job) && !job.state.is_ended() => {
+            Ok(job) if is_id(&job) || has_name(&job) && !job.state.is_ended() => {
                 return Ok((self.clone(), job));
             }
             Ok(job) => (vec![(self.clone(), job)], None),
@@ -288,7 +289,9 @@ impl Client {
             }
         }
         keep_one_of_each(&mut found, |(_, job)| job);
-        if found.iter().any(|(_, job)| is_named(job)) {
+        if found.iter().any(|(_, job)| has_name(job)) {
+            found.retain(|(_, job)| has_name(job));
+        } else if found.iter().any(|(_, job)| is_named(job)) {
             found.retain(|(_, job)| is_named(job));
         }
         if found.iter().any(|(_, job)| !is_named(job) || !job.state.is_ended()) {
@@ -352,6 +355,13 @@ impl Client {
             Answer { client, result, is_up: node.state.is_alive() }
         });
         Ok(Some(stream::iter(answers).buffered(AT_ONCE).collect().await))
+    }
+}
+
+impl JobView {
+    /// Whether a user would mean this job by the path or the name of a script.
+    pub(crate) fn runs_script(&self, named: &str) -> bool {
+        self.command_line.as_ref().is_some_and(|line| line.runs_script(named))
     }
 }
 

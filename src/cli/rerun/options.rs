@@ -53,7 +53,7 @@ fn field_of_option(typed: &str) -> anyhow::Result<String> {
     let run = <run::Args as clap::Args>::augment_args(clap::Command::new("run"));
     let mut options = run.get_arguments();
     match options.find(|option| option.get_long() == Some(name)) {
-        Some(_) if ["array", "detach", "file"].contains(&name) => {
+        Some(_) if ["array", "detach", "each", "file"].contains(&name) => {
             bail!("a rerun keeps its --{name}; submit a new job with `gpuvine run`")
         }
         Some(option) => Ok(option.get_id().to_string()),

@@ -103,6 +103,7 @@ impl Rerun<'_> {
             }
         };
         view.explain = explains;
+        job.details.sweep.clone_from(&earlier.sweep);
         // The file also has the output of the elements that are not repeated.
         if new.part.is_some() && !job.options.files.are_for_each_element() {
             job.options.files.open_mode.get_or_insert(OpenMode::Append);

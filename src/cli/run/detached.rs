@@ -12,6 +12,8 @@ use crate::cli::output::Printer;
 use crate::cli::sync::Following;
 use crate::client::job::JobOptions;
 use crate::client::job::output::OutputOptions;
+use crate::model::array::{Array, Indexes};
+use crate::model::sweep::Sweep;
 use crate::model::text::printable;
 use crate::model::time::Duration;
 
@@ -86,7 +88,11 @@ pub(in crate::cli) fn tell_accepted(submit: &Submit, job: &JobView, printer: &Pr
     let options: String = gpus.into_iter().chain(held).chain(begin).chain(limit).collect();
     let told = format!("job {} accepted{options}", job.id);
     printer.message(&format!("{told}; to see its output: gpuvine logs -f {}", job.id));
-    if let Some(results) = &submit.results {
+    if let Some(sweep) = &submit.details.sweep {
+        printer.message(&describe_runs(sweep, submit, job));
+    }
+    let has_places = submit.details.sweep.as_ref().is_some_and(|sweep| sweep.folder.is_some());
+    if let Some(results) = submit.results.as_ref().filter(|_| !has_places) {
         let named = if submit.details.infers_results {
             String::new()
         } else {
@@ -113,4 +119,20 @@ pub(in crate::cli) fn tell_accepted(submit: &Submit, job: &JobView, printer: &Pr
              nodes that are yours, or that were invited without --user",
         );
     }
+}
+
+/// Says how many runs a sweep has, where their results will be, and how to compare them.
+fn describe_runs(sweep: &Sweep, submit: &Submit, job: &JobView) -> String {
+    let array = submit.array.as_ref().and_then(|array| array.parse::<Array>().ok());
+    let indexes = array.map_or_else(|| Indexes::first(sweep.runs()), |array| array.indexes);
+    let first = indexes.get(0).and_then(|index| sweep.place(index));
+    let runs = match (indexes.len(), first) {
+        (1, None) => "1 run".into(),
+        (1, Some(place)) => format!("1 run, whose results arrive in {place}"),
+        (runs, None) => format!("{runs} runs"),
+        (runs, Some(place)) => {
+            format!("{runs} runs, whose results arrive in folders such as {place}")
+        }
+    };
+    format!("{runs}; to compare them: gpuvine compare {}", job.id)
 }

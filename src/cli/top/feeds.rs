@@ -20,6 +20,7 @@ use crate::api::mesh::MeshView;
 use crate::api::{JobReason, messages};
 use crate::cli::exit::Failure;
 use crate::cli::{cancel, repeat, usage};
+use crate::client::comparison::progress_of;
 use crate::client::elements;
 use crate::client::failure::Diagnosis;
 use crate::client::transcript::Transcript;
@@ -137,6 +138,12 @@ impl Feed {
                 if let Ok(Some(line)) = timeout(ANSWERS_WITHIN, usage::summary(&client, &id)).await
                 {
                     self.send(Update::Usage(line)).await;
+                }
+                sleep(SAMPLED_EVERY).await;
+            },
+            Subject::Progress(id) => loop {
+                if let Some(progress) = progress_of(&id, &client).await {
+                    self.send(Update::Progress(id.clone(), progress)).await;
                 }
                 sleep(SAMPLED_EVERY).await;
             },

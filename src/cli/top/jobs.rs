@@ -208,7 +208,8 @@ pub(super) fn draw(buffer: &mut Buffer, mut area: Rect, state: &mut State, pane:
         }
         if pen.room() > 12 {
             let room = pen.room() - 3;
-            pen.skip(2).left(&remark(entry, state), room, FAINT);
+            let remark = remark(entry, state);
+            pen.skip(2).left(&remark, room, if remark.ends_with(" NaN") { BAD } else { FAINT });
         }
     }
     scrollbar(buffer, area, &visible, len);
@@ -243,6 +244,7 @@ fn remark(entry: &MeshJob, state: &State) -> String {
     match reason(job).filter(|reason| *reason != job.state.to_string()) {
         Some(reason) => reason.strip_prefix("waits: ").unwrap_or(&reason).into(),
         None if job.array.is_some() && !job.state.is_ended() => jobs::state(job),
+        None if jobs::may_train(job) => state.progress.get(&job.id).cloned().unwrap_or_default(),
         None => String::new(),
     }
 }

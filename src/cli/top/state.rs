@@ -12,6 +12,7 @@ use super::selected::{JobDetail, Lower, Request, Target};
 use crate::api::attach::Frame;
 use crate::api::history::{History, HistoryQuery};
 use crate::api::mesh::{JobPage, JobsQuery, MeshJob, MeshNode, MeshView};
+use crate::cli::jobs::may_train;
 use crate::client::elements::Elements;
 use crate::client::failure::{Diagnosis, has_failed_task};
 use crate::client::transcript::Transcript;
@@ -93,6 +94,7 @@ pub(super) enum Subject {
     // These have the id of a job.
     Job(String),
     Usage(String),
+    Progress(String),
     /// Also says whether the job has ended, because its hint changes then.
     Diagnosis(String, bool),
     Request(String, Request),
@@ -110,6 +112,7 @@ pub(super) enum Update {
     Job(anyhow::Result<MeshJob>),
     Usage(String),
     Diagnosis(String, Diagnosis),
+    Progress(String, String),
     Answered(String, Request, anyhow::Result<String>),
     Elements(usize, anyhow::Result<Elements>),
     LogStart(Box<Transcript>),
@@ -144,6 +147,8 @@ pub(super) struct State {
     pub(super) requests: BTreeSet<(String, Request)>,
     /// Why the jobs have failed that were shown, by their ids.
     pub(super) diagnoses: BTreeMap<String, Diagnosis>,
+    /// The step and the loss of the running jobs that were shown, by their ids.
+    pub(super) progress: BTreeMap<String, String>,
     /// The order of the lists of jobs: a position in [`ORDERS`].
     pub(super) order: usize,
     message: Option<(anyhow::Result<String>, Instant)>,
@@ -171,6 +176,7 @@ impl State {
             has_curves: false,
             requests: BTreeSet::new(),
             diagnoses: BTreeMap::new(),
+            progress: BTreeMap::new(),
             order: 0,
             message: None,
             colors: BTreeMap::new(),
@@ -266,6 +272,11 @@ impl State {
                 });
                 let ids = unexplained.take(DIAGNOSED_MAX).map(|entry| entry.job.id.clone());
                 subjects.extend(ids.map(|id| Subject::Diagnosis(id, true)));
+
+                let Cursor { first, visible, .. } = self.cursors[Pane::Running as usize];
+                let shown = self.jobs(Pane::Running).iter().skip(first).take(visible);
+                let own = shown.filter(|entry| entry.may_access && may_train(&entry.job));
+                subjects.extend(own.map(|entry| Subject::Progress(entry.job.id.clone())));
             }
             Page::Node(_) => subjects.push(history),
             Page::Job(detail) => {
@@ -306,6 +317,12 @@ impl State {
                     self.diagnoses.clear();
                 }
                 self.diagnoses.insert(id, diagnosis);
+            }
+            (Update::Progress(id, progress), _) => {
+                if self.progress.len() >= DIAGNOSES_MAX {
+                    self.progress.clear();
+                }
+                self.progress.insert(id, progress);
             }
             (Update::Job(job), Page::Job(detail)) => detail.update(job),
             (Update::Usage(line), Page::Job(detail)) => detail.usage = Some(line),

@@ -6,11 +6,11 @@ macro_rules! embed {
 }
 
 const FILES: &[(&str, &str)] = embed![
-    "actions.js" "api.js" "board.css" "board.js" "curves.js" "dom.js" "elements.js" "files.js"
-    "findings.js" "format.js" "icon.svg" "index.html" "job.js" "jobs.js" "log.js" "main.js"
-    "node.js" "nodes.js" "parts.js" "ports.js" "processes.js" "queue.js" "screen.js" "services.js"
-    "store.js" "style.css" "tiles.js" "timeline.js" "usage.js" "views.css" "vendor/uPlot.esm.js"
-    "vendor/uPlot.min.css"
+    "actions.js" "api.js" "board.css" "board.js" "compare.js" "curves.js" "dom.js" "elements.js"
+    "files.js" "findings.js" "format.js" "icon.svg" "index.html" "job.js" "jobs.js" "log.js"
+    "main.js" "metrics.css" "metrics.js" "node.js" "nodes.js" "parts.js" "ports.js" "processes.js"
+    "queue.js" "screen.js" "services.js" "store.js" "style.css" "tiles.js" "timeline.js" "usage.js"
+    "views.css" "vendor/uPlot.esm.js" "vendor/uPlot.min.css"
 ];
 
 /// More views for the page, as `testnet watch` has one.

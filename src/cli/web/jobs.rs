@@ -12,10 +12,11 @@ use serde::{Deserialize, Serialize};
 
 use super::answer::Refusal;
 use super::worker::Worker;
-use crate::api::client::Client;
+use crate::api::client::{Client, Metrics};
 use crate::api::json::Json;
 use crate::api::{CommandLine, JobView};
 use crate::cli::{cancel, repeat};
+use crate::client::comparison::{Comparison, Ranking};
 use crate::client::elements::{self, Elements, Group};
 use crate::client::failure::Diagnosis;
 use crate::results::indexes::account_of;
@@ -29,6 +30,7 @@ pub(super) fn routes(worker: Worker) -> Router {
         .route("/web/jobs/{job}/ports/{port}", post(ports::open).delete(ports::close))
         .with_state(ports::Forwards::new(worker.clone()));
     Router::new()
+        .route("/web/comparison", get(compare))
         .route("/web/jobs/{job}/cancel", post(cancel))
         .route("/web/jobs/{job}/command", get(command))
         .route("/web/jobs/{job}/diagnosis", get(diagnosis))
@@ -40,6 +42,7 @@ pub(super) fn routes(worker: Worker) -> Router {
         .route("/web/jobs/{job}/lines", get(lines::follow))
         .route("/web/jobs/{job}/links", get(lines::links))
         .route("/web/jobs/{job}/log", get(log::follow))
+        .route("/web/jobs/{job}/metrics", get(metrics))
         .route("/web/jobs/{job}/release", post(set_held::<false>))
         .route("/web/jobs/{job}/rerun", post(rerun))
         .route("/web/jobs/{job}/search", get(lines::search))
@@ -60,6 +63,35 @@ async fn command(
     Path(job): Path<String>,
 ) -> Result<Json<Option<CommandLine>>, Refusal> {
     worker.ask(|client| async move { Ok(Json(client.find(&job).await?.1.command_line)) }).await
+}
+
+async fn metrics(
+    State(worker): State<Worker>,
+    Path(job): Path<String>,
+) -> Result<Json<Metrics>, Refusal> {
+    let read = async |home: &Client, job: &str| home.metrics(job, usize::MAX).await;
+    worker.ask(move |client| async move { Ok(Json(client.at_home(&job, read).await?)) }).await
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Compared {
+    /// With commas.
+    #[serde(default)]
+    jobs: String,
+    sort: Option<String>,
+}
+
+async fn compare(
+    State(worker): State<Worker>,
+    Query(Compared { jobs, sort }): Query<Compared>,
+) -> Result<Json<Comparison>, Refusal> {
+    let jobs: Vec<String> = jobs.split_terminator(',').map(Into::into).collect();
+    let ranking = Ranking { metric: sort, takes_best: false };
+    let compare = move |client| async move {
+        Ok(Json(Box::pin(Comparison::of(&jobs, &ranking, 1, &client)).await?))
+    };
+    worker.ask(compare).await
 }
 
 /// What the page says about the end of a job.

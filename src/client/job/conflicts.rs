@@ -59,6 +59,7 @@ const ARRAY: Setting = setting!("--array", array);
 const CHDIR: Setting = setting!("--chdir", chdir);
 const DATA: Setting = setting!("--data", data);
 const DEPS: Setting = setting!("--deps", deps);
+const EACH: Setting = setting!("--each", each);
 const EXCLUSIVE: Setting = setting!("--exclusive", exclusive);
 const IMAGE: Setting = setting!("--image", image, entrypoint, shm_size);
 const NO_UPLOAD: Setting = setting!("--no-upload", no_upload);
@@ -82,13 +83,15 @@ const GPU_RANGE: Setting = Setting {
 };
 
 /// Pairs that [`JobOptions::check`] refuses.
-const CONFLICTS: [(Setting, Setting); 13] = [
+const CONFLICTS: [(Setting, Setting); 15] = [
     (SHARE, EXCLUSIVE),
     (PROJECT, CHDIR),
     (PROJECT, NO_UPLOAD),
     (DATA, CHDIR),
     (DEPS, IMAGE),
+    (SEVERAL_NODES, EACH),
     (TTY, ARRAY),
+    (TTY, EACH),
     (TTY, setting!("--detach", detach)),
     (TTY, setting!("--error", files.error)),
     (TTY, setting!("--ntasks", shares.ntasks)),
@@ -153,7 +156,7 @@ impl JobOptions {
         let needs = [
             (("--grace", self.grace.is_some()), ("--preemptible", self.preemptible)),
             (("--keep-going", self.keep_going), ("--nodes", self.nodes.is_some())),
-            (("--fresh", self.fresh), ("--out", has(&OUT) || has(&OUT_SHARED))),
+            (("--fresh", self.fresh), ("--out", has(&OUT) || has(&OUT_SHARED) || has(&EACH))),
             (("--entrypoint", self.entrypoint.is_some()), ("--image", has(&IMAGE))),
             (("--shm-size", self.shm_size.is_some()), ("--image", has(&IMAGE))),
         ];

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use futures::future::OptionFuture;
 
-use super::{Sender, find_awaited, interactive, recording};
-use crate::api::Submit;
+use super::{Sender, find_awaited, interactive, recording, sweep};
+use crate::api::{Code, Submit};
 use crate::client::Error;
 use crate::client::history::Submission;
 use crate::client::inference::{self, Consent, Decision, Depth, Observed, Reason, decide, observe};
@@ -46,6 +46,7 @@ pub(crate) struct Draft {
     /// The ended jobs whose results have not arrived.
     pub(super) follows: BTreeSet<String>,
     pub(super) submission: Option<Box<Submission>>,
+    pub(super) new_folder: sweep::NewFolder,
     pub(crate) reasons: Vec<Reason>,
     /// Whether the caller can submit the job again if a file changes before its start.
     pub(crate) is_repeatable: bool,
@@ -59,7 +60,10 @@ impl Sender<'_> {
             job.details.file_options = Some(job.options.file_options());
         }
         let mut task = TaskOptions { open_files: open_files::of_user(), ..TaskOptions::default() };
+        let (new_folder, infers_results) = sweep::place_results(&mut job)?;
+        task.sweep = job.details.sweep.as_deref().cloned();
         let mut named = Box::pin(self.read_options(&mut job, &mut task)).await?;
+        named.infers_results = infers_results;
 
         if let Some(project) = &named.project {
             start_index(&project.root);
@@ -127,6 +131,7 @@ impl Sender<'_> {
             brings_new_files,
             follows: recent.ended,
             submission,
+            new_folder,
             reasons,
             is_repeatable: false,
         })
@@ -134,6 +139,16 @@ impl Sender<'_> {
 
     /// Checks the options that concern no files.
     async fn check(&self, job: &mut Job) -> Result<(), Error> {
+        sweep::check(job)?;
+        if job.details.sweep.is_some()
+            && let Some(node) = self.client.older_than(Release::V0_5).await?
+        {
+            let told = format!("--each needs gpuvine 0.5, but {} has {}", node.name, node.version);
+            return Err(Code::OldDaemon
+                .error(printable(&told))
+                .hint("run `gpuvine upgrade`")
+                .into());
+        }
         job.options.detach |= job.options.array.is_some();
         // As in Slurm, the job does not wait. It may be a mistake in the date.
         let past = job.options.begin.take_if(|begin| *begin < clock::wall());

@@ -25,6 +25,7 @@ pub(super) fn continue_array(submission: Option<&Submission>, submit: &mut Submi
 pub(super) fn note_options(submission: &mut Submission, options: &JobOptions, submit: &Submit) {
     submission.after = submit.after.iter().take(options.after.len()).cloned().collect();
     submission.begin = options.begin;
+    submission.sweep.clone_from(&submit.details.sweep);
     submission.priority = submit.priority;
     submission.time_limit_secs = submit.time_limit.map(|limit| limit.secs);
     submission.has_input = submit.stdin && options.piped_script.is_none() && has_input();

@@ -394,9 +394,11 @@ impl EventLoop {
         })
     }
 
-    /// The jobs with this name, latest last.
+    /// The jobs with this name or script, latest last.
     pub(super) fn named(&self, name: &str) -> Vec<Named> {
-        let named = self.jobs_of_users().filter(|record| record.spec.name == name);
+        let named = self.jobs_of_users().filter(|JobRecord { spec, .. }| {
+            spec.name == name || spec.command_line.as_ref().is_some_and(|it| it.runs_script(name))
+        });
         let mut named: Vec<&JobRecord> = named.collect();
         named.order_by_key(|record| record.spec.submitted);
         let view = |record: &JobRecord| Named {
@@ -404,6 +406,7 @@ impl EventLoop {
             owner: record.spec.owner.clone(),
             realm: Realm::new(record.spec.in_mesh, record.spec.origin, self.node.id()),
             is_ended: record.state.is_ended(),
+            is_script: record.spec.name != name,
         };
         named.into_iter().map(view).collect()
     }

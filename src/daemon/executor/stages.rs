@@ -93,6 +93,7 @@ impl Executor {
                 }
                 Ok(())
             }
+            ToStage::Metrics(request) => Box::pin(self.serve_metrics(caller, request, ends)).await,
             ToStage::Renew(stages) => Ok(self.note_needs(caller.node, stages).await?),
             // The nodes that hold a job have its plan, too.
             ToStage::Results(..) if !self.takes_tasks(caller) => {

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Files, refuse};
 use crate::content::{CopyOwner, DUCKDB_LOG, Inherited, with_results};
+use crate::daemon::executor::metrics::MetricsRequest;
 use crate::model::files::{
     Entry, FileHash, JobFiles, Kind, Manifest, ancestors, database_of, is_in_or_at, split,
 };
@@ -70,6 +71,7 @@ pub(crate) enum ToStage {
     /// From a home to a drained node, every second: the home copies results of that node for a
     /// waiting job, or will do so when the jobs before that one have ended. Nothing answers.
     Copying,
+    Metrics(MetricsRequest),
 }
 
 /// The steps in which an ended task moves to its home, each on a stream of its own.

@@ -8,6 +8,7 @@ pub(super) mod elements;
 pub(super) mod folder;
 pub(super) mod lasting;
 pub(super) mod logs;
+pub(super) mod metrics;
 pub(super) mod viewer;
 pub(super) mod why;
 
@@ -221,6 +222,9 @@ async fn named(api: &Api, peer: &Peer, name: String) -> Result<Vec<JobId>, ApiEr
     // An admin of another node must not get the job of somebody else by a common name.
     let user = peer.user_with_account().await.as_owner();
     named.retain(|job| api.check(&user, access(job.id, &job.owner, job.realm)).is_ok());
+    if named.iter().any(|job| !job.is_script) {
+        named.retain(|job| !job.is_script);
+    }
     let latest = named.last().map(|job| job.id);
     let unended: Vec<JobId> = named.iter().filter(|job| !job.is_ended).map(|job| job.id).collect();
     Ok(if unended.is_empty() { latest.into_iter().collect() } else { unended })

@@ -72,6 +72,8 @@ pub(crate) enum Feature {
     SharedGpus,
     /// Its program is `srun` in its tasks.
     Steps,
+    /// It gives each run of a sweep its values.
+    Sweeps,
     /// It gives a terminal to a command.
     Terminals,
     /// It installs the build of torch that the user's environment has.
@@ -103,7 +105,7 @@ impl Report {
             Feature::SharedGpus => self.shares_gpus,
             Feature::Steps => self.runs_steps,
             Feature::Terminals => self.gives_terminals,
-            Feature::LastingJobs | Feature::TorchBuilds => {
+            Feature::LastingJobs | Feature::Sweeps | Feature::TorchBuilds => {
                 Release::of(&self.software) > Release::V0_4
             }
             Feature::CloudGpuNames
@@ -134,7 +136,7 @@ impl Report {
 
 /// The features that a job can need of its executor, with their names for users. A position is a
 /// bit of [`Features`], so new ones go to the end.
-const FOR_JOBS: [(Feature, &str); 15] = [
+const FOR_JOBS: [(Feature, &str); 16] = [
     (Feature::LentResults, "checkpoints from other nodes"),
     (Feature::Arrays, "arrays"),
     (Feature::PartialArrays, "reruns of a part of an array"),
@@ -150,6 +152,7 @@ const FOR_JOBS: [(Feature, &str); 15] = [
     (Feature::Mandates, "jobs of other homes"),
     (Feature::EntryPoints, "--entrypoint"),
     (Feature::NodeDataInImages, "--data node: with --image"),
+    (Feature::Sweeps, "--each"),
 ];
 
 impl Features {
@@ -180,6 +183,7 @@ impl Features {
             }
             Feature::Arrays => is_array,
             Feature::PartialArrays => options.whole_array.is_some(),
+            Feature::Sweeps => options.sweep.is_some(),
             Feature::Files => task.files.is_some(),
             Feature::Data => !task.data.is_empty(),
             Feature::PackedData => has_node_data || task.data.iter().any(|data| data.packed),

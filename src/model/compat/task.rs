@@ -21,6 +21,7 @@ use crate::model::results::Wanted;
 use crate::model::service::ServiceSpec;
 use crate::model::service_call::Pass;
 use crate::model::signed::Signed;
+use crate::model::sweep::Sweep;
 use crate::model::task::TaskSpec;
 use crate::model::terms::GRACE_SECS_MAX;
 
@@ -94,6 +95,9 @@ pub(crate) struct TaskOptions {
     /// their work by the number of elements, so the task's variables describe the whole array.
     #[serde(skip_serializing_if = "cbor::is_default")]
     pub(crate) whole_array: Option<Indexes>,
+    /// Set if the job has `--each`.
+    #[serde(skip_serializing_if = "cbor::is_default")]
+    pub(crate) sweep: Option<Sweep>,
     /// The path that the project has on the user's machine, as the job claims.
     #[serde(skip)]
     pub(crate) project_dir: Option<ByteBuf>,

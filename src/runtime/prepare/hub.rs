@@ -35,7 +35,7 @@ enum Obstacle {
 /// Whether the task may go online. If not, its user is told why.
 pub(super) fn may_go_online(models: &[HubModel]) -> bool {
     for model in models.iter().take(DATA_MAX) {
-        let headers = telling(format!("asking the Hub about {}", model.name), || ask(model));
+        let headers = telling(format!("asking the Hub about {}", model.name), None, || ask(model));
         let checked =
             headers.map_or(Err(Obstacle::NoCurl), |headers| check(&headers, &model.commit));
         if let Err(obstacle) = checked {

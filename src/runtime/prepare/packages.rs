@@ -119,7 +119,8 @@ pub(super) fn install(
         array = None;
     }
     let mut installation = Installation::new(candidates, cache, list, &wanted)?;
-    let (place, mut variables) = telling(described(list), || installation.choose_place(array))?;
+    let (place, mut variables) =
+        telling(described(list), Some(cache), || installation.choose_place(array))?;
     let prefix = installation.prefix(&variables);
     cuda::check_installed(&prefix, torch::request(list, &wanted))?;
     super::python::stand_in(&prefix, &place.folder.join("bin"))?;

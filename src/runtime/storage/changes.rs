@@ -84,7 +84,7 @@ impl TaskChanges {
     }
 
     /// Whether nobody would miss a path. It is a result only if `--out` names it.
-    pub(super) fn is_minor(&self, path: &[u8]) -> bool {
+    pub(in crate::runtime) fn is_minor(&self, path: &[u8]) -> bool {
         let name = split(path).1;
         name == GIT || is_tool_cache(name) || self.copies.is_none() && path == HOST_FILE.as_bytes()
     }

@@ -82,6 +82,7 @@ impl SupervisorContext {
         let begun = take_task(Path::new("."))?;
         append_trail(&begun, &self.trail)?;
         reserve(Path::new("."), start.batch.as_ref().map_or(0, |batch| batch.count))?;
+        super::sweep::begin(start)?;
         if let Some(hosts) = &start.host_file {
             let file = Path::new(WORK).join(HOST_FILE);
             std::fs::write(&file, hosts)?;

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use super::control::Control;
-use super::{Supervisor, flush, leftovers};
+use super::{Supervisor, flush, leftovers, sweep};
 use crate::clock;
 use crate::model::task::Outcome;
 use crate::runtime::protocol::ToDaemon;
@@ -43,6 +43,10 @@ impl Supervisor<'_> {
         }
         for output in &mut self.outputs {
             output.read_rest();
+        }
+        if let Err(error) = sweep::end(self.start) {
+            outcome =
+                outcome.failed_instead(&format!("cannot keep the results of its run: {error}"));
         }
         let work = open(".".as_ref());
         let task = self.start.folder().file_name().unwrap_or_default().to_string_lossy();

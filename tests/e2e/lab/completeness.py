@@ -33,6 +33,8 @@ NOT_GENERATED = {
         "--output --error --notify --notify-on --port --service --pass-key"
     ),
     "the services of a plan have no models, and only their owners call them": "--model --paths",
+    "a sweep is an array; tests/it/sweeps.rs checks the places of its runs": "--each",
+    "it only reads metrics, which the jobs of a plan do not have": "compare",
     "it is another way to write the same options": "--file",
 }
 

@@ -99,6 +99,26 @@ async fn an_element_continues_on_another_node_and_keeps_its_retry() {
 
 #[deadline::test]
 #[ignore = "slow"]
+async fn a_run_of_a_sweep_continues_from_its_own_files_on_another_node() {
+    let mesh = lab(&["alpha", "beta"]).await;
+    let [laptop, alpha, beta] = &mesh.nodes[..] else { panic!() };
+    let (gate, ready, folder) =
+        (Gate::new(&mesh), Fifo::new(mesh.root().join("ready")), project(&mesh, "project"));
+    for command in ["lend", "reclaim"] {
+        beta.output(&[command]).await.unwrap();
+    }
+    alpha.output(&["lend"]).await.unwrap();
+    let script = format!("echo {{lr}}; {}", training(&gate, &ready));
+    let job = submit(laptop, &folder, "--preemptible --name fit --each lr=7", &script).await;
+    ready.taken().await;
+    alpha.output(&["reclaim"]).await.unwrap();
+    beta.output(&["lend"]).await.unwrap();
+    has_continued(laptop, &job, &folder, "sweeps/fit/lr=7/runs/log0").await;
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
 async fn all_nodes_of_a_job_give_way_with_one() {
     let mesh = lab(&["alpha", "beta"]).await;
     let [laptop, _, beta] = &mesh.nodes[..] else { panic!() };

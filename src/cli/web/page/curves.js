@@ -14,7 +14,7 @@ const HEIGHT = 120;
 const LABEL_HALF = 25;
 
 /** Colours that are readable on the light and on the dark background. */
-const COLOURS = "#7c6cf0 #e8862e #22a6c3 #e0559c #3aa872 #b39b1c #4c86f0 #a8785a".split(" ");
+export const COLOURS = "#7c6cf0 #e8862e #22a6c3 #e0559c #3aa872 #b39b1c #4c86f0 #a8785a".split(" ");
 
 /** The time axis is at least so many seconds long, also if there is only one point. */
 const SPAN_MIN = 30;

@@ -4,6 +4,7 @@
 /** @import { Child } from "./dom.js" */
 import { Actions } from "./actions.js";
 import { api, jobPath } from "./api.js";
+import { comparisonCard } from "./compare.js";
 import { followCurves } from "./curves.js";
 import { h, render } from "./dom.js";
 import { elementsCard } from "./elements.js";
@@ -11,10 +12,12 @@ import { filesCard } from "./files.js";
 import { followFindings } from "./findings.js";
 import { between, clock, duration, quoted, shortModel } from "./format.js";
 import { logCard } from "./log.js";
+import { metricsCard } from "./metrics.js";
 import {
   card,
   facts,
   gpusWanted,
+  nameOf,
   nodeLinks,
   problem,
   reasonOf,
@@ -25,6 +28,9 @@ import {
 import { portsCard } from "./ports.js";
 import { processesCard } from "./processes.js";
 import { follow, watch } from "./store.js";
+
+/** A larger array is compared only in the tab for that. */
+const COMPARED_MAX = 500;
 
 /**
  * @param {HTMLElement} root
@@ -46,7 +52,7 @@ export function openJob(root, signal, name) {
     const { value: job, error } = loaded;
     if (!job) return render(root, problem(error) ?? h("p.empty", {}, "Loading…"));
     id = job.id;
-    document.title = `${job.name} · ${stateOf(job)} · gpuvine`;
+    document.title = `${nameOf(job)} · ${stateOf(job)} · gpuvine`;
     draw ??= panels(job, signal);
     const [heading, ...rest] = draw(job, now);
     render(root, heading, problem(error), ...rest);
@@ -75,6 +81,7 @@ function panels(latest, signal) {
   const findings = followFindings(signal, () => latest);
   const hasElements = latest.may_access && !!latest.array && !latest.details?.service;
   const elements = hasElements && elementsCard(signal, () => latest, actions);
+  const metrics = metricsOf(signal, () => latest);
   const [log, files, ports] = [logCard(signal), filesCard(signal), portsCard(signal)];
   // An admin may read the log of another user's job, but not its files or ports.
   /** @type {(job: Job) => Child} */
@@ -87,7 +94,7 @@ function panels(latest, signal) {
     const heading = h(
       "div.toolbar",
       { key: "heading" },
-      h("h1", {}, job.name || job.id),
+      h("h1", {}, nameOf(job)),
       statePill(stateOf(job)),
       user(job.owner),
       actions.buttons(job),
@@ -111,6 +118,7 @@ function panels(latest, signal) {
       problem(actions.error),
       findings.failure(),
       findings.missing(),
+      metrics?.(),
       curves.draw(),
       elements && elements(job, now),
       h("div.columns", { key: "columns" }, main, side),
@@ -118,6 +126,19 @@ function panels(latest, signal) {
       actions.dialog,
     ];
   };
+}
+
+/**
+ * Returns the function that draws the metrics of a job, or those of its elements.
+ * @param {AbortSignal} signal
+ * @param {() => Job} latest
+ */
+function metricsOf(signal, latest) {
+  const { id, array, details, may_access: mayAccess } = latest();
+  if (!mayAccess || details?.service) return undefined;
+  if (!array) return metricsCard(signal, latest);
+  const elements = array.waiting + array.running + array.succeeded + array.failed + array.cancelled;
+  return elements <= COMPARED_MAX ? comparisonCard(signal, id, false) : undefined;
 }
 
 /**

@@ -13,6 +13,7 @@ import {
   hasErrorLine,
   jobAddress,
   missing,
+  nameOf,
   nodeLinks,
 } from "./parts.js";
 import { problem, reasonOf, stateOf, statePill, table, user } from "./parts.js";
@@ -53,7 +54,7 @@ export const jobs = {
         {},
         choice("state", STATES, chosen(state.params, "state", STATES)),
         page && h("span.muted", {}, count(page.total, "job")),
-        h("div.toolbar.push", {}, pageButtons(page, state)),
+        h("div.toolbar.push", {}, compareLink(state), pageButtons(page, state)),
       );
       const rows = page?.jobs.length
         ? table(columns(state, errorOf), page.jobs, (job) => job.id)
@@ -91,6 +92,32 @@ function errorLines(signal) {
     }
     return lines.get(job.id);
   };
+}
+
+/** @param {State} state The ids of the jobs that the user has chosen to compare. */
+const chosenJobs = ({ params }) => params.get("compare")?.split(",") ?? [];
+
+/** @param {State} state */
+function compareLink(state) {
+  const ids = chosenJobs(state);
+  const href = `#/compare/${encodeURIComponent(ids.join(","))}`;
+  return ids.length > 0 && h("a.link", { href }, `Compare ${count(ids.length, "job")}`);
+}
+
+/**
+ * @param {Job} job
+ * @param {State} state
+ */
+function compareToggle({ id, may_access: mayAccess, details }, state) {
+  const ids = chosenJobs(state);
+  const next = ids.includes(id) ? ids.filter((other) => other !== id) : [...ids, id];
+  const props = {
+    onclick: () => setParams({ compare: next.join(",") }),
+    "aria-pressed": String(ids.includes(id)),
+    "aria-label": `Compare job ${id}`,
+    title: "Compare",
+  };
+  return mayAccess && !details?.service && h("button.swatch", props);
 }
 
 /**
@@ -160,7 +187,7 @@ function columns(state, errorOf) {
     [
       "Job",
       "",
-      (job) => h("a", { href: jobAddress(job.id), "data-item": true }, job.name || job.id),
+      (job) => h("a", { href: jobAddress(job.id), "data-item": true }, nameOf(job)),
       "name",
     ],
     ["Id", "optional muted", (job) => h("code", {}, job.id), "id"],
@@ -171,5 +198,6 @@ function columns(state, errorOf) {
     ["Node", "optional", (job) => nodeLinks(job, "a", NODES_MAX), "node"],
     ["Time", "number", (job) => timeOf(job, now), "time"],
     ["Details", "optional wide", (job) => detailOf(job, now, errorOf(job))],
+    ["", "", (job) => compareToggle(job, state)],
   ];
 }

@@ -4,6 +4,7 @@
 /** @import { ApiError } from "./api.js" */
 import { api, stored, takeKey } from "./api.js";
 import { board } from "./board.js";
+import { compare } from "./compare.js";
 import { element, h, render } from "./dom.js";
 import { duration, userClass } from "./format.js";
 import { jobs } from "./jobs.js";
@@ -21,7 +22,7 @@ const filter = /** @type {HTMLInputElement} */ (byId("filter"));
 const help = /** @type {HTMLDialogElement} */ (byId("help"));
 
 /** @type {View[]} */
-const views = [board, jobs, timeline, nodes, usage, services];
+const views = [board, jobs, timeline, nodes, usage, services, compare];
 
 /** The view that is shown, with its argument. */
 let opened = { path: "", leave: new AbortController() };

@@ -50,7 +50,13 @@ export function stateOf(job) {
 /** @param {string} name */
 export const user = (name) => h("span.user", { class: userClass(name) }, name);
 
-/** @param {Job} job */
+/** @param {Job} job Its name or, if its user gave it none, its command. */
+export function nameOf({ id, name, command }) {
+  const program = command?.split(" ")[0].split("/").at(-1);
+  return (program === name && command) || name || id;
+}
+
+/** @param {{ state: string }} job */
 export const isActive = (job) => ["waiting", "starting", "running"].includes(job.state);
 
 /**

@@ -261,3 +261,38 @@ export interface Page {
   /** The CSS class that sets `--user` to the colour of this user. */
   userClass(user: string): string;
 }
+
+/** One metric of a job. A value is `null` if it is not finite. */
+export interface Curve {
+  name: string;
+  source: string;
+  axis: "step" | "epoch" | "order";
+  points: [number, number | null][];
+  last: number | null;
+}
+
+export interface Metrics {
+  curves: Curve[];
+  missing: string | null;
+}
+
+export interface Run {
+  id: string;
+  run: string;
+  state: string;
+  arguments: Record<string, string>;
+  position: number | null;
+  axis: Curve["axis"] | null;
+  values: Record<string, number | null>;
+  curves: Record<string, Curve>;
+}
+
+/** What `gpuvine compare --json` prints. */
+export interface Comparison {
+  arguments: string[];
+  metrics: string[];
+  sorted_by: string | null;
+  best: string | null;
+  runs: Run[];
+  missing: string[];
+}

@@ -78,7 +78,7 @@ pub(crate) fn inventory(
         }
         other => match simulated(other)? {
             Some(simulated) => {
-                let processes = config.paths.dir.join("simulated-processes");
+                let processes = config.paths.dir.join(crate::gpu::simulated::LOAD_FILE);
                 Box::new(move |_| simulated.read(node, &processes))
             }
             None => Box::new(|_| Reading::default()),

@@ -9,7 +9,7 @@ use crate::api::admin::{Continued, ListedNode, Lost};
 use crate::api::admin::{ReservationChange, Reservations};
 use crate::api::all_jobs::{AllJobs, AllJobsQuery};
 use crate::api::client::in_place::{InPlace, InPlaceNodes};
-use crate::api::client::{Cancellation, Edited, HandOver, JobIds};
+use crate::api::client::{Cancellation, Edited, HandOver, JobIds, Metrics, MetricsQuery};
 use crate::api::disk::{Clean, Cleaned, Delivered, DiskQuery, Disks, OutputFollower};
 use crate::api::events::{Events, EventsQuery};
 use crate::api::history::{History, HistoryQuery, Usage, UsageBy, UsageQuery};
@@ -172,6 +172,13 @@ fn jobs() -> Vec<Route> {
             )
             .with::<bool>(&["wait"])
             .gives::<JobView>(),
+        get("/v1/jobs/{job}/metrics", "The loss and the other metrics of a job")
+            .about(
+                "The nodes of the job's attempts read them from its output and its files. Name \
+                 an element of an array as `JOB.INDEX`.",
+            )
+            .query::<MetricsQuery>()
+            .gives::<Metrics>(),
         get("/v1/jobs/{job}/why", "Why a job is in its state")
             .about(
                 "`why` in the answer is a sentence. While the job waits, `candidates` lists the \

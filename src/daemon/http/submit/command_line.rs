@@ -87,6 +87,8 @@ pub(in crate::daemon::http) fn command_line(submit: &Submit) -> CommandLine {
     let words = if submit.typed.is_empty() { &submit.args } else { &submit.typed };
     let command = ["--".to_owned()].into_iter().chain(words.iter().map(text));
     let mut options: Vec<_> = options.into_iter().flatten().collect();
+    let each = submit.details.sweep.iter().flat_map(|sweep| &sweep.each);
+    options.extend(each.map(|each| format!("--each={each}")));
     add_services(&submit.details, &mut options);
     let options = options.into_iter().chain(after).chain(results).chain(data).chain(env);
     let details = details(submit);

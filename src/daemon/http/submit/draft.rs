@@ -217,13 +217,18 @@ pub(in crate::daemon::http) fn carried(draft: &Draft, results: Option<&Wanted>) 
         }
     };
     let may_be_requeued = draft.array.is_none() && !draft.command_line.details.forbids_requeue;
+    let sweep = draft.command_line.details.sweep.as_ref();
     let starts_again = may_leave
         || may_be_requeued
         || draft.command.grace_secs().is_some()
-        || draft.start.retries > 0 && draft.array.is_none();
+        || draft.start.retries > 0 && (draft.array.is_none() || sweep.is_some());
     let files = draft.command.files.as_ref()?;
 
     let wanted = match results {
+        // The files of a run move to its place only at its end.
+        Some(_) if starts_again && sweep.is_some_and(|sweep| sweep.folder.is_some()) => {
+            Results::of_new_files("".into(), &files.folder).wanted
+        }
         Some(results) if starts_again => results.clone(),
         // Without `--out`, any file may be its checkpoint.
         None if may_leave && draft.array.is_none() => {

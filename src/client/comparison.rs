@@ -1,0 +1,203 @@
+//! Several jobs in one table: the arguments in which they differ, and their metrics. `gpuvine
+//! compare`, the page and the Python package show it.
+
+mod arguments;
+mod choice;
+
+use std::collections::BTreeMap;
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use serde::Serialize;
+
+use super::Error;
+use crate::api::client::{Client, ClientError, Metrics};
+use crate::api::{Code, JobStatus, JobView};
+use crate::metrics::{Axis, Curve, is_better_when_low, is_metric, is_of_validation, key_of, rank};
+use crate::model::id::split_element;
+use crate::model::order::Order as _;
+use crate::model::text::printable;
+
+/// Jobs that are asked for at the same time.
+const AT_ONCE: usize = 16;
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Comparison {
+    /// The arguments in which the runs differ.
+    pub(crate) arguments: Vec<String>,
+    /// The metrics of all runs. The loss of the training comes first.
+    pub(crate) metrics: Vec<String>,
+    /// The metric that decides the order.
+    pub(crate) sorted_by: Option<String>,
+    /// The id of the first run, unless that has failed or lacks a value.
+    pub(crate) best: Option<String>,
+    pub(crate) runs: Vec<Run>,
+    /// Why runs or values are missing.
+    pub(crate) missing: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Run {
+    pub(crate) id: String,
+    /// Its index, if all runs are of one array, and otherwise its id.
+    pub(crate) run: String,
+    pub(crate) state: JobStatus,
+    pub(crate) arguments: BTreeMap<String, String>,
+    /// Where its results are, if it is a run of a sweep.
+    pub(crate) results: Option<String>,
+    /// How far its first metric is, and what that counts.
+    pub(crate) position: Option<f64>,
+    pub(crate) axis: Option<Axis>,
+    /// The last or the best value of each metric. `None` if that is not finite.
+    pub(crate) values: BTreeMap<String, Option<f64>>,
+    pub(crate) curves: BTreeMap<String, Curve>,
+}
+
+/// What decides the order of the runs.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Ranking {
+    /// `None` lets gpuvine choose.
+    pub(crate) metric: Option<String>,
+    /// Whether the best value of each curve counts, and not its last one.
+    pub(crate) takes_best: bool,
+}
+
+impl Ranking {
+    /// The value that stands for a curve. `None` if it is not finite.
+    fn value_of(&self, curve: &Curve) -> Option<f64> {
+        match (self.takes_best && is_metric(&curve.name), is_better_when_low(&curve.name)) {
+            (false, _) => curve.last,
+            (true, true) => curve.min,
+            (true, false) => curve.max,
+        }
+    }
+}
+
+impl Comparison {
+    /// Compares the jobs that these words mean, with at most so many points of each curve.
+    pub(crate) async fn of(
+        named: &[String],
+        ranking: &Ranking,
+        points: usize,
+        client: &Client,
+    ) -> Result<Self, Error> {
+        let (chosen, mut missing) = choice::runs(named, client).await?;
+        let read = stream::iter(&chosen).map(|(home, id)| read(home, id, points));
+        let found: Vec<(JobView, Metrics)> = read.buffered(AT_ONCE).try_collect().await?;
+        missing.extend(found.iter().filter_map(|(_, metrics)| metrics.missing.clone()));
+        missing.sort_unstable();
+        missing.dedup();
+        let mut comparison = Self::new(found, ranking, missing);
+        comparison.sort(ranking)?;
+        Ok(comparison)
+    }
+
+    fn new(found: Vec<(JobView, Metrics)>, ranking: &Ranking, missing: Vec<String>) -> Self {
+        let jobs: Vec<&JobView> = found.iter().map(|(job, _)| job).collect();
+        let (arguments, values) = arguments::differing(&jobs);
+        let is_one_array = jobs.windows(2).all(|pair| choice::are_siblings(pair[0], pair[1]));
+        // Runs may have one metric under different names, as long as some have written no file yet.
+        let mut columns: Vec<(String, String)> = Vec::new();
+        let mut runs = Vec::new();
+        for ((job, Metrics { curves, .. }), arguments) in found.into_iter().zip(values) {
+            let index = split_element(&job.id).map(|(_, index)| index);
+            let sweep = job.details.sweep.as_ref().zip(index);
+            let mut run = Run {
+                run: index.filter(|_| is_one_array).map_or(job.id.clone(), |it| it.to_string()),
+                state: job.state,
+                arguments,
+                results: sweep.and_then(|(sweep, index)| sweep.place(index)),
+                position: curves.first().and_then(Curve::position),
+                axis: curves.first().map(|curve| curve.axis),
+                values: BTreeMap::new(),
+                curves: BTreeMap::new(),
+                id: job.id,
+            };
+            for curve in curves {
+                let key = key_of(&curve.name);
+                let known = columns.iter().position(|(known, _)| *known == key);
+                let at = known.unwrap_or(columns.len());
+                columns.extend(known.is_none().then(|| (key, curve.name.clone())));
+                let name = &columns[at].1;
+                run.values.entry(name.clone()).or_insert_with(|| ranking.value_of(&curve));
+                run.curves.entry(name.clone()).or_insert(curve);
+            }
+            runs.push(run);
+        }
+        columns.order_by_key(|(key, name)| rank(key, name));
+        let metrics = columns.into_iter().map(|(_, name)| name).collect();
+        Self { arguments, metrics, sorted_by: None, best: None, runs, missing }
+    }
+
+    /// The metric that a user means by a name.
+    pub(crate) fn metric(&self, name: &str) -> Result<&String, Error> {
+        let exact = self.metrics.iter().find(|metric| *metric == name);
+        let found = exact.or_else(|| self.metrics.iter().find(|it| key_of(it) == key_of(name)));
+        found.ok_or_else(|| {
+            let told = Error::usage(format!("no run has the metric `{}`", printable(name)));
+            match self.metrics.is_empty() {
+                true => told,
+                false => told.hint(format!("the runs have {}", self.metrics.join(", "))),
+            }
+        })
+    }
+
+    /// Puts the best run first. Runs that have failed or lack a finite value come last.
+    fn sort(&mut self, ranking: &Ranking) -> Result<(), Error> {
+        let usual = self.metrics.iter().filter(|name| is_metric(name));
+        let usual = usual.min_by_key(|name| (!is_of_validation(name), name.contains("test")));
+        let named = ranking.metric.as_deref().map(|name| self.metric(name)).transpose()?;
+        let Some(metric) = named.or(usual).cloned() else { return Ok(()) };
+        let sign = if is_better_when_low(&metric) { 1.0 } else { -1.0 };
+        let score = |run: &Run| {
+            let has_failed = run.state.is_ended() && run.state != JobStatus::Succeeded;
+            let value = run.values.get(&metric).copied().flatten();
+            (value.is_none(), has_failed, sign * value.unwrap_or(0.0))
+        };
+        self.runs.order_by(|one, other| {
+            score(one).partial_cmp(&score(other)).unwrap_or(std::cmp::Ordering::Equal)
+        });
+        let best = self.runs.first().filter(|run| matches!(score(run), (false, false, _)));
+        self.best = best.map(|run| run.id.clone());
+        self.sorted_by = Some(metric);
+        Ok(())
+    }
+}
+
+async fn read(home: &Client, id: &str, points: usize) -> Result<(JobView, Metrics), ClientError> {
+    let job = home.job(id).await?;
+    let metrics = match home.metrics(id, points).await {
+        Err(ClientError::Api(error)) if error.is(Code::NoSuchPath) => {
+            let missing = Some(format!("{} has a version before 0.5", job.home));
+            Metrics { curves: Vec::new(), missing }
+        }
+        metrics => metrics?,
+    };
+    Ok((job, metrics))
+}
+
+/// How far a running job is, as in `step 6100, loss 0.264`. `None` if it has no metrics.
+pub(crate) async fn progress_of(job: &str, client: &Client) -> Option<String> {
+    let metrics = client.at_home(job, async |home, job| home.metrics(job, 1).await).await.ok()?;
+    let curve = metrics.curves.first().filter(|curve| is_metric(&curve.name))?;
+    let axis = if curve.axis == Axis::Epoch { "epoch" } else { "step" };
+    let position =
+        curve.position().map(|position| format!("{axis} {}, ", short_position(position)));
+    Some(format!("{}{} {}", position.unwrap_or_default(), curve.name, short_value(curve.last)))
+}
+
+pub(crate) fn short_position(position: f64) -> String {
+    ((position * 100.0).round() / 100.0).to_string()
+}
+
+/// A value with about four digits.
+pub(crate) fn short_value(value: Option<f64>) -> String {
+    match value.map(|value| (value, value.abs())) {
+        None => "NaN".into(),
+        Some((_, 0.0)) => "0".into(),
+        Some((value, ..0.001 | 1e6..)) => format!("{value:.2e}"),
+        Some((value, size)) => {
+            let decimals = (3.0 - size.log10().floor()).max(0.0) as usize;
+            format!("{value:.decimals$}")
+        }
+    }
+}

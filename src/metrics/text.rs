@@ -1,0 +1,138 @@
+//! Reads the lines of an output or a log. A line may take its epoch or its split from the lines
+//! before it.
+
+use super::Format;
+use super::line::{Line, Separator, Value};
+use super::names::{Meaning, Split};
+use super::records::read_json;
+use super::series::{Collection, Evidence, Point, Shape};
+
+const ESCAPE: u8 = 0x1b;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Text {
+    /// The latest epoch and step that a line has named.
+    epoch: Option<f64>,
+    step: Option<f64>,
+    /// The latest counter of a training that names no epoch, and how often it has begun again.
+    bar: Option<(f64, f64)>,
+    passes: u32,
+    /// Set after the batches of an evaluation, whose summary may follow without a word for it.
+    evaluation: Option<Split>,
+}
+
+impl Text {
+    pub(super) fn read_line(&mut self, bytes: &[u8], found: &mut Collection) {
+        // A field of indented JSON lacks the names of the objects around it.
+        let is_field = bytes.starts_with(b" ") && bytes.trim_ascii_start().starts_with(b"\"");
+        if is_field || read_json(bytes, found) || found.format() == Format::JsonLines {
+            return;
+        }
+        let plain = memchr::memchr(ESCAPE, bytes).map(|_| without_escapes(bytes));
+        let mut line = Line::parse(plain.as_deref().unwrap_or(bytes));
+        let names_position = line.epoch.or(line.step).is_some();
+        let has_position = names_position || line.bar.is_some();
+        let has_metric = line.values.iter().any(|value| is_result(value, has_position));
+        line.values.retain(|value| match value.meaning {
+            Meaning::Metric => is_result(value, has_position),
+            Meaning::LearningRate => has_metric || names_position,
+            _ => (has_metric || names_position) && is_other_metric(value),
+        });
+        self.epoch = line.epoch.or(self.epoch);
+        if line.values.is_empty() {
+            return;
+        }
+
+        let shape = Shape::of(&line);
+        let is_batch_of_evaluation = self.is_batch_of_evaluation(&line);
+        let inherited = self.evaluation.take().filter(|_| !has_position);
+        if is_batch_of_evaluation {
+            self.evaluation = line.split;
+        }
+        let position = self.position_of(&line, is_batch_of_evaluation);
+        for value in &line.values {
+            // Only the average after the last batch says something about the model.
+            let number = match line.bar.filter(|_| is_batch_of_evaluation) {
+                Some((done, all)) => value.average.filter(|_| done >= all),
+                None => Some(number_of(value)),
+            };
+            let Some(number) = number else { continue };
+            let name = name_of(value, inherited);
+            let evidence = evidence_of(value, has_position || inherited.is_some());
+            found.add(&name, shape, evidence, Point { value: number, ..position });
+        }
+    }
+
+    fn is_batch_of_evaluation(&self, line: &Line<'_>) -> bool {
+        let is_evaluation = |value: &Value<'_>| value.split.is_some_and(|it| it != Split::Train);
+        let first = line.values.first().filter(|value| is_evaluation(value));
+        // `step 10/100 | val loss 0.3` has the counter of the training.
+        first.is_some() && line.bar.is_some_and(|(_, all)| self.bar.is_none_or(|bar| bar.1 != all))
+    }
+
+    fn position_of(&mut self, line: &Line<'_>, is_batch_of_evaluation: bool) -> Point {
+        if is_batch_of_evaluation || line.step.is_none() && line.bar.is_none() {
+            let step = self.step.filter(|_| line.epoch.is_none());
+            return Point { epoch: self.epoch, step, ..Point::default() };
+        }
+        if let Some((before, (done, all))) = self.bar.zip(line.bar) {
+            self.passes += u32::from(done < before.0 && all == before.1);
+        }
+        self.bar = line.bar.or(self.bar);
+
+        let step = line.step.or(line.bar.map(|(done, _)| done));
+        let epoch = self.epoch.or((self.passes > 0).then_some(self.passes.into()));
+        let part = line.bar.map(|(done, all)| done / all);
+        self.step = step.filter(|_| part.is_none() || epoch.is_none());
+        Point { epoch, step, part, ..Point::default() }
+    }
+}
+
+/// A whole number without a step is rather a setting or an exit code, as in `Error 2`.
+fn is_result(value: &Value<'_>, has_position: bool) -> bool {
+    let is_plain = value.number.is_whole && value.number.total.is_none();
+    let is_stated = has_position && value.separator != Separator::Space;
+    value.meaning == Meaning::Metric && (!is_plain || is_stated)
+}
+
+fn is_other_metric(value: &Value<'_>) -> bool {
+    value.separator != Separator::Space && !value.number.is_whole && value.name.len() > 1
+}
+
+/// A ratio such as `197/200` becomes a percentage.
+fn number_of(Value { number, .. }: &Value<'_>) -> f64 {
+    number.total.map_or(number.value, |total| 100.0 * number.value / total)
+}
+
+fn name_of(value: &Value<'_>, inherited: Option<Split>) -> String {
+    let mut name = String::new();
+    let split = value.split.or(inherited).map(|split| split.word().as_bytes());
+    for word in split.into_iter().chain(value.qualifier) {
+        name.push_str(&String::from_utf8_lossy(word));
+        name.push('_');
+    }
+    name.push_str(&String::from_utf8_lossy(value.name));
+    name.make_ascii_lowercase();
+    name
+}
+
+fn evidence_of(value: &Value<'_>, has_position: bool) -> Evidence {
+    let is_stated = has_position || value.split.is_some() || value.separator == Separator::Colon;
+    match value.meaning {
+        _ if value.separator == Separator::Assignment => Evidence::ChangingValues,
+        Meaning::Metric if is_stated => Evidence::OneValue,
+        _ if has_position => Evidence::TwoValues,
+        _ => Evidence::ChangingValues,
+    }
+}
+
+/// Removes the sequences that set colours or move the cursor.
+fn without_escapes(line: &[u8]) -> Vec<u8> {
+    let mut parts = line.split(|byte| *byte == ESCAPE);
+    let mut plain = parts.next().unwrap_or_default().to_vec();
+    for part in parts {
+        let end = part.iter().position(u8::is_ascii_alphabetic).map_or(part.len(), |at| at + 1);
+        plain.extend_from_slice(&part[end..]);
+    }
+    plain
+}

@@ -1,0 +1,60 @@
+//! Tells the user about the steps of a preparation that take long.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+
+use bytesize::ByteSize;
+
+use super::tell;
+use crate::model::time::Duration;
+use crate::runtime::storage::task_folders::walk;
+
+/// The user hears about steps that take longer.
+const SLOW: Duration = Duration::from_secs(1);
+
+/// The seconds between the next lines about a step, and between all later ones.
+const FIRST_PAUSES: [u64; 3] = [9, 10, 10];
+const LATER_PAUSE: u64 = 30;
+
+/// Does a step of the preparation. If that takes long, tells the user what it is, and how far it
+/// is. The step downloads into `cache`, if it has one.
+pub(super) fn telling<T>(what: String, cache: Option<&Path>, step: impl FnOnce() -> T) -> T {
+    let (done, is_done) = sync_channel::<()>(0);
+    // Only a process with one thread can enter a container, so the thread has to end.
+    std::thread::scope(|scope| {
+        scope.spawn(move || talk(&what, cache, &is_done));
+        let result = step();
+        drop(done);
+        result
+    })
+}
+
+fn talk(what: &str, cache: Option<&Path>, is_done: &Receiver<()>) {
+    let lasts = |pause| is_done.recv_timeout(pause) == Err(RecvTimeoutError::Timeout);
+    if !lasts(SLOW) {
+        return;
+    }
+    tell(&format!("preparing the environment: {what}"));
+
+    let before = cache.map_or(0, bytes_in);
+    let mut time = SLOW;
+    let pauses = FIRST_PAUSES.into_iter().chain(std::iter::repeat(LATER_PAUSE));
+    for pause in pauses.map(Duration::from_secs) {
+        if !lasts(pause) {
+            return;
+        }
+        let added = cache.map(|cache| bytes_in(cache).saturating_sub(before));
+        let size = added.map(|bytes| format!(": {} so far", ByteSize(bytes).display().si()));
+        let size = size.unwrap_or_default();
+        time += pause;
+        tell(&format!("still preparing after {}{size}", humantime::format_duration(time)));
+    }
+}
+
+/// A file with several names counts once.
+fn bytes_in(folder: &Path) -> u64 {
+    let mut bytes = 0;
+    walk(folder, |found| bytes += found.len() / found.nlink().max(1));
+    bytes
+}

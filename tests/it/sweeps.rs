@@ -1,0 +1,132 @@
+//! `--each`, the metrics of jobs, and `gpuvine compare`.
+
+use serde_json::{Value, json};
+
+use crate::support::desk::Desk;
+use crate::support::{code, gpuvine, text};
+
+/// Its loss is its first argument. It fails once if its second one is `fail`.
+const TRAIN: &str = r#"
+mkdir -p runs
+echo "step 1 loss 9.5"
+echo "$1 $2" >> runs/log
+if [ "$2" = fail ] && [ "$(wc -l < runs/log)" = 1 ]; then echo "step 2 loss nan"; exit 3; fi
+echo "step 2 loss $1"
+"#;
+
+async fn desk() -> Desk {
+    Desk::new(&[("train.sh", TRAIN)]).await
+}
+
+/// What `gpuvine compare --json` prints.
+async fn compare(desk: &Desk, arguments: &str) -> Value {
+    serde_json::from_str(&desk.run(&format!("gpuvine compare --json {arguments}")).await).unwrap()
+}
+
+/// One field of each run.
+fn column(comparison: &Value, pointer: &str) -> Value {
+    let runs = comparison["runs"].as_array().unwrap();
+    runs.iter().map(|run| run.pointer(pointer).cloned().unwrap_or_default()).collect()
+}
+
+#[deadline::test]
+async fn each_run_has_its_own_results_and_a_rerun_repeats_only_the_failed_ones() {
+    let desk = desk().await;
+    let script = "submit --each lr=0.5,0.25 --each how=ok,fail sh train.sh {lr} {how} > /dev/null
+                  fails gpuvine wait train.sh
+                  cat sweeps/train/lr=0.5,how=ok/runs/log sweeps/train/lr=0.25,how=ok/runs/log
+                  test ! -e runs; gpuvine compare train.sh";
+    let best = "the best run is 2, with loss 0.2500; its results: sweeps/train/lr=0.25,how=ok";
+    desk.prints(script, &["0.5 ok\n0.25 ok\n", "NaN", best]).await;
+    let first = compare(&desk, "train.sh").await;
+    assert_eq!(column(&first, "/run"), json!(["2", "0", "1", "3"]));
+    assert_eq!(column(&first, "/values/loss"), json!([0.25, 0.5, null, null]));
+    assert_eq!(first["runs"][0]["arguments"], json!({"lr": "0.25", "how": "ok"}));
+
+    // A repeated run continues from its own files.
+    let script = "gpuvine wait $(gpuvine rerun -q train.sh) > /dev/null; cat sweeps/*/*/runs/log";
+    let logs = "0.25 fail\n0.25 fail\n0.25 ok\n0.5 fail\n0.5 fail\n0.5 ok\n";
+    desk.prints(script, &[logs]).await;
+    assert_eq!(column(&compare(&desk, "").await, "/values/loss"), json!([0.25, 0.25, 0.5, 0.5]));
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_retry_continues_its_run_and_its_curve_and_a_new_sweep_begins_anew() {
+    let desk = desk().await;
+    let sweep = "gpuvine wait $(submit --retries 1 --each lr=0.5 sh train.sh {lr} fail)";
+    let script = format!("{sweep}; {sweep}; cat sweeps/train*/lr=0.5/runs/log | wc -l; ls sweeps");
+    desk.prints(&script, &["4\ntrain\ntrain-2\n"]).await;
+    let points = column(&compare(&desk, "").await, "/curves/loss/points");
+    assert_eq!(points, json!([[[1.0, 9.5], [2.0, 0.5]]]));
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_value_stays_one_word_in_arguments_variables_and_results() {
+    let desk = desk().await;
+    let script = r#"gpuvine wait $(submit --each 'v=a b,$(id)' -e 'V=<{v}>' --out 'out/{v}' \
+                      sh -c 'mkdir out; echo "$# $V {index}" > "out/$1"' - {v})
+                    cat 'out/a b' 'out/$(id)'; test ! -e sweeps"#;
+    desk.prints(script, &["1 <a b> {index}\n1 <$(id)> {index}\n"]).await;
+    // Other jobs keep their braces.
+    desk.prints("gpuvine run echo {lr}", &["{lr}\n"]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn mistakes_are_refused_with_their_cause() {
+    let desk = desk().await;
+    for (options, cause) in [
+        ("--each lr=0,1,0,01 sh train.sh {lr}", "write decimals with a point"),
+        ("--each lr=0.1, 0.2 sh train.sh {lr}", "write the values without spaces"),
+        ("--each lr=0.1 0.2 sh train.sh {lr}", "separate values only with commas"),
+        ("--each lr=1,2 sh train.sh", "neither the command nor -e has {lr}"),
+        ("--each lr=1 --each lr=2 sh train.sh {lr}", "the name is there twice"),
+        ("--each a=1..200 --each b=1..200 echo {a} {b}", "more than 20000 combinations"),
+        ("--each lr=1,2 --array 0-2 sh train.sh {lr}", "have the indexes 0-1"),
+        ("--each lr=1,2 --out ../runs sh train.sh {lr}", "all runs of --each would write there"),
+    ] {
+        desk.prints(&format!("fails gpuvine run {options}; test ! -e sweeps"), &[cause]).await;
+    }
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn plain_jobs_are_compared_by_their_arguments_and_their_files() {
+    let desk = Desk::new(&[
+        ("fit.sh", r#"printf 'step,val_acc,=cmd()\n1,0.9,1\n2,%s,2\n' "$2" > "m$2.csv""#),
+        ("old.csv", "step,loss\n1,0.5\n2,0.4\n"),
+    ])
+    .await;
+    desk.run("gpuvine run sh fit.sh --lr 0.7 --tag =1+1; gpuvine run sh fit.sh --lr 0.8").await;
+    let comparison = compare(&desk, "fit.sh").await;
+    assert_eq!(comparison["metrics"], json!(["val_acc", "=cmd()"]));
+    assert_eq!(column(&comparison, "/arguments/lr"), json!(["0.8", "0.7"]));
+    assert_eq!(column(&comparison, "/curves/val_acc/source"), json!(["m0.8.csv", "m0.7.csv"]));
+    let best = compare(&desk, "fit.sh --best").await;
+    assert_eq!(column(&best, "/values/val_acc"), json!([0.9, 0.9]));
+    let csv =
+        ["run,job,lr,tag,state,step,epoch,val_acc,'=cmd()\n", ",0.7,'=1+1,succeeded,2,,0.7,2"];
+    desk.prints("gpuvine compare fit.sh --csv", &csv).await;
+    desk.prints("fails gpuvine compare --sort bleu", &["the runs have val_acc, =cmd()"]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_running_job_has_its_step_and_loss_only_for_its_user() {
+    let nodes =
+        [("alpha", "admin", "sim:1xT4-16G"), ("laptop", "ada", "none"), ("other", "bob", "none")];
+    let train = "echo 'step 70 loss 0.125'; exec sleep 600";
+    let desk = Desk::with_nodes(&nodes, &[("train.sh", train)]).await;
+    let id = desk.run("submit sh train.sh").await;
+    desk.run("until gpuvine jobs | grep -q 'step 70, loss 0.1250'; do :; done").await;
+    desk.prints("gpuvine logs train.sh; gpuvine logs sh", &["0.125\nstep 70 loss 0.125\n"]).await;
+
+    let bob = &desk.mesh.nodes[2];
+    let listed = text(&gpuvine(bob, &["jobs", "--all"], b"").await.stdout);
+    assert!(listed.contains(id.trim()) && !listed.contains("loss"), "{listed}");
+    let refused = gpuvine(bob, &["compare", id.trim()], b"").await;
+    assert_eq!((code(&refused) != 0, text(&refused.stdout)), (true, String::new()));
+    desk.mesh.stop().await.unwrap();
+}
