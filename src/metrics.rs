@@ -13,6 +13,7 @@ mod line;
 mod names;
 mod records;
 mod series;
+mod tables;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -55,7 +56,9 @@ impl Format {
             _ if name.contains("tfevents") => Some(Self::TensorBoard),
             "csv" | "tsv" => Some(Self::Csv),
             "jsonl" | "ndjson" => Some(Self::JsonLines),
-            "json" if stem.contains("metric") || stem.contains("log") => Some(Self::JsonLines),
+            "json" if ["metric", "log", "scalars"].iter().any(|word| stem.contains(word)) => {
+                Some(Self::JsonLines)
+            }
             "log" => Some(Self::Log),
             "txt" if stem.contains("log") => Some(Self::Log),
             _ => None,

@@ -100,12 +100,22 @@ def start_node(lab: WebMesh, node: str) -> None:
     lab.join(node, NODES[node][0])
 
 
+def run_sweep(lab: WebMesh) -> None:
+    """Runs the README's sweep to its end."""
+    project = lab.root / "sweep"
+    shutil.copytree("examples/sweep", project)
+    words = "submit -J spirals --each lr=0.01,0.03,0.1,0.3,1,10 python3 train.py --lr {lr}"
+    lab.on("atlas", *words.split(), folder=project).output()
+    lab.on("atlas", "wait", "spirals").output()
+
+
 @contextlib.contextmanager
 def open_scene() -> Iterator[WebMesh]:
     """Yields the mesh when all jobs have run for a while."""
     with WebMesh.temporary() as lab:
         for node in NODES:
             start_node(lab, node)
+        run_sweep(lab)
         stop = threading.Event()
         driver = threading.Thread(target=drive, args=(lab, stop))
         driver.start()

@@ -14,12 +14,18 @@ from web_mesh import PATIENCE, WebMesh, open_browser
 ALL = Path("target/pictures")
 
 # The pictures that the docs show, and their names there.
-SHOWN = {"gpus-1280-light": "web", "job-1280-dark": "web-job", "top": "top"}
+SHOWN = {
+    "gpus-1280-light": "web",
+    "job-1280-dark": "web-job",
+    "compare-1280-light": "web-compare",
+    "top": "top",
+}
 
 # Name: address, and an element that is there when the view is complete.
 VIEWS = {
     "gpus": ("gpus", ".queue li"),
     "job": ("jobs/llama-sft", ".view:has(canvas):has(.screen div div):has(.files button)"),
+    "compare": ("compare/spirals?scale=log", ".metric-plot canvas"),
     "jobs": ("jobs", "td"),
     "timeline": ("timeline", ".tenure"),
     "nodes": ("nodes", "td"),

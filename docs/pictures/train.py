@@ -17,7 +17,7 @@ for step in range(1_000_000):
     bar = f"\x1b[35m{'━' * 5 * done}\x1b[90m{'━' * 5 * (STEPS - done)}\x1b[0m"
     print(f"\repoch {epoch:2} {bar} {done / STEPS:4.0%}  loss {loss:.3f}", end="", flush=True)
     if done == STEPS:
-        print(f"  \x1b[32mvalidation {loss * 1.06:.3f}\x1b[0m", flush=True)
+        print(f"  \x1b[32mval_loss {loss * 1.06:.3f}\x1b[0m", flush=True)
         Path(f"checkpoints/epoch-{epoch}.pt").write_bytes(bytes(1000))
         with Path("metrics.csv").open("a") as metrics:
             metrics.write(f"{epoch},{loss:.4f}\n")

@@ -144,7 +144,10 @@ impl Comparison {
     /// Puts the best run first. Runs that have failed or lack a finite value come last.
     fn sort(&mut self, ranking: &Ranking) -> Result<(), Error> {
         let usual = self.metrics.iter().filter(|name| is_metric(name));
-        let usual = usual.min_by_key(|name| (!is_of_validation(name), name.contains("test")));
+        // The loss of an agent says little about how well it acts.
+        let is_reward = |name: &str| name.contains("rew") || name.contains("return");
+        let usual = usual
+            .min_by_key(|name| (!is_reward(name), !is_of_validation(name), name.contains("test")));
         let named = ranking.metric.as_deref().map(|name| self.metric(name)).transpose()?;
         let Some(metric) = named.or(usual).cloned() else { return Ok(()) };
         let sign = if is_better_when_low(&metric) { 1.0 } else { -1.0 };
@@ -194,10 +197,12 @@ pub(crate) fn short_value(value: Option<f64>) -> String {
     match value.map(|value| (value, value.abs())) {
         None => "NaN".into(),
         Some((_, 0.0)) => "0".into(),
-        Some((value, ..0.001 | 1e6..)) => format!("{value:.2e}"),
+        Some((value, ..0.0001 | 1e6..)) => format!("{value:.2e}"),
         Some((value, size)) => {
             let decimals = (3.0 - size.log10().floor()).max(0.0) as usize;
-            format!("{value:.decimals$}")
+            let text = format!("{value:.decimals$}");
+            // The program may have printed fewer digits.
+            text.parse::<f64>().map_or(text, |rounded| rounded.to_string())
         }
     }
 }

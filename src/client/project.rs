@@ -19,6 +19,7 @@ pub(crate) mod revision;
 mod rules;
 mod scan;
 mod sources;
+pub(crate) mod sweeps;
 pub(crate) mod upload;
 
 use std::ffi::OsString;

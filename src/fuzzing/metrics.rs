@@ -33,6 +33,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     let texts = [
         "Epoch: [1][ 2/5]\tLoss 6.2e+00 (6.7e+00)\tAcc@1 12.50\nTest: [2/2] Loss 0.5 (0.4)\n",
         "\r 50%|##  | 5/10 [00:01<00:01, 4.5it/s, loss=0.5]\r\x1b[A 6/10 [loss=tensor(nan)]",
+        "epoch  loss\n1  0.5\n| eval/ | |\n| loss | 0.25 |\n---\n",
         "[1, 200] loss: 2.25\n[0]\ttrain-logloss:0.58\n",
         "{\"step\": 1, \"mode\": \"val\", \"all\": {\"loss\": NaN}}\n",
         "epoch;step;loss\n0;1;0,5\n0;2;\"0,25\"\n",

@@ -93,7 +93,7 @@ pub(crate) fn curves(attempts: Vec<Vec<Series>>) -> Vec<Curve> {
 pub(crate) fn rank(key: &str, name: &str) -> u8 {
     let is_loss = key.contains("loss");
     match (is_metric(name), is_of_validation(name)) {
-        _ if key == "loss" => 0,
+        _ if matches!(key, "loss" | "xent" | "nll" | "cost") => 0,
         (true, false) if is_loss => 1,
         (true, true) if is_loss => 2,
         (true, true) => 3,

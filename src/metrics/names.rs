@@ -52,7 +52,7 @@ pub(super) fn meaning_of(name: &[u8]) -> Meaning {
     }
     match last {
         _ if is_metric => Meaning::Metric,
-        Meaning::Epoch | Meaning::Step if is_counter => last,
+        Meaning::Epoch | Meaning::Step if is_counter || name == b"total_timesteps" => last,
         Meaning::Epoch | Meaning::Step => Meaning::NoMetric,
         Meaning::LearningRate => last,
         _ if count == 1 => last,
@@ -83,15 +83,15 @@ fn meaning_of_word(word: &[u8]) -> Meaning {
         b"map" if has_number || word == b"mAP" => Meaning::Metric,
         b"top" | b"f" | b"l" | b"r" if has_number => Meaning::Metric,
         b"acc" | b"accuracy" | b"auc" | b"auroc" | b"bleu" | b"dice" | b"iou" | b"miou"
-        | b"precision" | b"prec" | b"recall" | b"psnr" | b"ssim" | b"reward" | b"return"
-        | b"rouge" | b"score" | b"elbo" => Meaning::Metric,
+        | b"precision" | b"prec" | b"recall" | b"psnr" | b"ssim" | b"reward" | b"rew"
+        | b"return" | b"rouge" | b"score" | b"elbo" => Meaning::Metric,
         stem if is_error(stem) => Meaning::Metric,
         b"lr" | b"rate" => Meaning::LearningRate,
         b"time" | b"timestamp" | b"runtime" | b"eta" | b"elapsed" | b"duration" | b"ms"
-        | b"sec" | b"second" | b"seconds" | b"speed" | b"throughput" | b"data" | b"mem"
-        | b"memory" | b"size" | b"weight" | b"scale" | b"coef" | b"threshold" | b"seed"
-        | b"rank" | b"pid" | b"id" | b"v" | b"hp" | b"parameters" | b"params" | b"flos"
-        | b"code" | b"version" => Meaning::NoMetric,
+        | b"sec" | b"second" | b"seconds" | b"speed" | b"throughput" | b"fps" | b"iterations"
+        | b"data" | b"mem" | b"memory" | b"size" | b"weight" | b"scale" | b"coef"
+        | b"threshold" | b"seed" | b"rank" | b"pid" | b"id" | b"v" | b"hp" | b"parameters"
+        | b"params" | b"flos" | b"code" | b"version" => Meaning::NoMetric,
         b"global" | b"num" | b"current" | b"trainer" | b"average" | b"avg" | b"mean" | b"the"
         | b"a" | b"and" | b"with" | b"of" | b"is" | b"at" | b"has" | b"set" | b"info"
         | b"debug" | b"warning" | b"root" | b"done" | b"finished" | b"completed" | b"s" => {
@@ -104,7 +104,7 @@ fn meaning_of_word(word: &[u8]) -> Meaning {
 /// Whether a word in lower case names a metric that a training minimizes.
 fn is_error(word: &[u8]) -> bool {
     word.ends_with(b"loss")
-        || matches!(word, b"losses" | b"cost" | b"nll" | b"ppl" | b"perplexity" | b"bpc")
+        || matches!(word, b"losses" | b"cost" | b"nll" | b"xent" | b"ppl" | b"perplexity" | b"bpc")
         || matches!(word, b"mse" | b"rmse" | b"mae" | b"err" | b"error" | b"wer" | b"cer" | b"fid")
 }
 

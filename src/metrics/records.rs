@@ -105,7 +105,7 @@ fn text_in<'a>(fields: &'a [(String, String)], names: &[&str]) -> Option<&'a str
     fields.iter().find(|(name, _)| is_meant(name)).map(|(_, text)| text.as_str())
 }
 
-fn add_record(fields: &[(String, String)], found: &mut Collection) {
+pub(super) fn add_record(fields: &[(String, String)], found: &mut Collection) {
     let named = text_in(fields, &NAMING_FIELDS);
     let split = text_in(fields, &SPLIT_FIELDS).and_then(|text| split_in(text.as_bytes()));
     let mut position = Point::default();

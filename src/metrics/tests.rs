@@ -14,7 +14,7 @@ const FORMATS: [Format; 5] =
     [Format::Output, Format::Log, Format::JsonLines, Format::Csv, Format::TensorBoard];
 
 /// The folder of each recording, with the name, the axis and the length of its first curve.
-const TRAINERS: [(&str, &str, Axis, usize); 14] = [
+const TRAINERS: [(&str, &str, Axis, usize); 20] = [
     ("deit", "train_loss", Axis::Epoch, 3),
     ("hf-trainer", "train/loss", Axis::Step, 12),
     ("hf-trainer-resumed", "train/loss", Axis::Step, 12),
@@ -23,10 +23,16 @@ const TRAINERS: [(&str, &str, Axis, usize); 14] = [
     ("keras-verbose2", "loss", Axis::Epoch, 6),
     ("lightning", "train_loss", Axis::Step, 12),
     ("lightning-rich", "train_loss", Axis::Step, 12),
+    ("mmengine", "loss", Axis::Step, 12),
     ("mnist", "train_loss", Axis::Epoch, 15),
     ("nanogpt", "loss", Axis::Step, 21),
+    ("opennmt", "xent", Axis::Step, 8),
+    ("spacy", "loss_tok2vec", Axis::Order, 8),
+    ("stable-baselines3", "train/loss", Axis::Step, 7),
     ("timm", "train_loss", Axis::Epoch, 5),
+    ("torchtune", "loss", Axis::Step, 24),
     ("tqdm", "loss", Axis::Epoch, 24),
+    ("ultralytics", "train/box_loss", Axis::Epoch, 6),
     ("word-language-model", "loss", Axis::Epoch, 20),
     ("xgboost", "train-logloss", Axis::Step, 30),
 ];
@@ -107,9 +113,10 @@ fn real_trainers_have_their_loss_and_no_wrong_value() {
 
 #[test]
 fn their_output_alone_is_enough() {
-    for (name, ..) in TRAINERS {
+    // The bars of Ultralytics have numbers without names.
+    for (name, ..) in TRAINERS.into_iter().filter(|(name, ..)| *name != "ultralytics") {
         let mut curves = recorded_curves(name, false);
-        assert!(curves[0].name.contains("loss"), "{name}: {curves:?}");
+        assert!(is_better_when_low(&curves[0].name), "{name}: {curves:?}");
         // These bars also show means within an epoch, which the programs do not record.
         if matches!(name, "keras" | "deit") {
             curves.retain(|curve| is_of_validation(&curve.name));
@@ -136,6 +143,11 @@ fn lines_of_hand_written_loops() {
         ("\x1b[32miter 7\x1b[0m | loss 1e-3\r\n", "loss 7=0.001"),
         ("{\"step\": 3, \"val\": {\"loss\": NaN}}\n", "val/loss 3=NaN"),
         ("epoch 3: val_acc 91.5%\n", "val_acc 3=91.5"),
+        (
+            "epoch  train loss  time\n0  0.5  00:05\nSaved\n1  0.4  00:04\n",
+            "train_loss 0=0.5 1=0.4",
+        ),
+        ("This is the loss.  Please wait\n1 2.5\n2 3.5\n", ""),
         // A decimal comma, a setting, an exit code and a version.
         ("step 1 loss 0,53\nstep 2 loss 0,41\n", ""),
         ("loss_weight: 0.5\nloss_scale=1024.0\n", ""),

@@ -6,6 +6,7 @@ use super::line::{Line, Separator, Value};
 use super::names::{Meaning, Split};
 use super::records::read_json;
 use super::series::{Collection, Evidence, Point, Shape};
+use super::tables::Tables;
 
 const ESCAPE: u8 = 0x1b;
 
@@ -19,6 +20,9 @@ pub(super) struct Text {
     passes: u32,
     /// Set after the batches of an evaluation, whose summary may follow without a word for it.
     evaluation: Option<Split>,
+    /// The forms of some lines that have neither a metric nor a position. A long log repeats a few.
+    barren_forms: [u64; 32],
+    tables: Tables,
 }
 
 impl Text {
@@ -29,8 +33,20 @@ impl Text {
             return;
         }
         let plain = memchr::memchr(ESCAPE, bytes).map(|_| without_escapes(bytes));
-        let mut line = Line::parse(plain.as_deref().unwrap_or(bytes));
+        let bytes = plain.as_deref().unwrap_or(bytes);
+        let form = form_of(bytes);
+        let barren = &mut self.barren_forms[(form >> 32) as usize % self.barren_forms.len()];
+        if self.tables.read_row(bytes, found) || *barren == form {
+            return;
+        }
+        let mut line = Line::parse(bytes);
         let names_position = line.epoch.or(line.step).is_some();
+        if !names_position && line.values.iter().all(|value| value.meaning != Meaning::Metric) {
+            if !self.tables.read_header(bytes) {
+                *barren = form;
+            }
+            return;
+        }
         let has_position = names_position || line.bar.is_some();
         let has_metric = line.values.iter().any(|value| is_result(value, has_position));
         line.values.retain(|value| match value.meaning {
@@ -124,6 +140,25 @@ fn evidence_of(value: &Value<'_>, has_position: bool) -> Evidence {
         _ if has_position => Evidence::TwoValues,
         _ => Evidence::ChangingValues,
     }
+}
+
+/// A hash that is the same for lines which differ only in their digits.
+fn form_of(line: &[u8]) -> u64 {
+    let (words, rest) = line.as_chunks::<8>();
+    let last = rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
+    let words = words.iter().map(|word| u64::from_le_bytes(*word)).chain([last]);
+    words.map(without_digits).fold(1, |hash: u64, word| {
+        (hash.rotate_left(26) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+    })
+}
+
+/// Sets each of eight bytes to zero if it is a digit.
+const fn without_digits(word: u64) -> u64 {
+    const EACH: u64 = 0x0101_0101_0101_0101;
+    // A digit becomes a number below 10, and only such a number stays below 128 if it grows by 118.
+    let numbers = word ^ (EACH * b'0' as u64);
+    let others = (((numbers & (EACH * 127)) + EACH * 118) | numbers) & (EACH * 128);
+    word & ((others >> 7) * 255)
 }
 
 /// Removes the sequences that set colours or move the cursor.

@@ -36,7 +36,7 @@ async fn each_run_has_its_own_results_and_a_rerun_repeats_only_the_failed_ones()
                   fails gpuvine wait train.sh
                   cat sweeps/train/lr=0.5,how=ok/runs/log sweeps/train/lr=0.25,how=ok/runs/log
                   test ! -e runs; gpuvine compare train.sh";
-    let best = "the best run is 2, with loss 0.2500; its results: sweeps/train/lr=0.25,how=ok";
+    let best = "the best run is 2, with loss 0.25; its results: sweeps/train/lr=0.25,how=ok";
     desk.prints(script, &["0.5 ok\n0.25 ok\n", "NaN", best]).await;
     let first = compare(&desk, "train.sh").await;
     assert_eq!(column(&first, "/run"), json!(["2", "0", "1", "3"]));
@@ -59,6 +59,29 @@ async fn a_retry_continues_its_run_and_its_curve_and_a_new_sweep_begins_anew() {
     desk.prints(&script, &["4\ntrain\ntrain-2\n"]).await;
     let points = column(&compare(&desk, "").await, "/curves/loss/points");
     assert_eq!(points, json!([[[1.0, 9.5], [2.0, 0.5]]]));
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_later_job_gets_only_the_results_of_a_sweep_that_it_names() {
+    let desk =
+        Desk::new(&[("train.sh", TRAIN), ("list.sh", "echo has: $(find . -name log)")]).await;
+    let sweep = "submit --each lr=1,2 sh train.sh {lr}";
+    desk.prints(&format!("gpuvine wait $({sweep})"), &[": sweeps/train in "]).await;
+    let printed = desk.run("gpuvine run sh list.sh").await;
+    assert!(printed.contains("has:\n") && !printed.contains("runs without"), "{printed}");
+    desk.prints("gpuvine run --auto sh list.sh", &["has:\n"]).await;
+    let other = "gpuvine wait $(submit --each x=1 sh list.sh {x}); gpuvine logs list.sh.0";
+    desk.prints(other, &["has:\n"]).await;
+    let named = "gpuvine run --auto sh list.sh sweeps/train/lr=2/runs/log";
+    desk.prints(named, &["has: ./sweeps/train/lr=2/runs/log\n"]).await;
+    let after = format!("gpuvine run --after $({sweep}) sh list.sh");
+    desk.prints(&after, &["train-2/lr=1/runs/log", "train-2/lr=2/runs/log"]).await;
+
+    // The command that `show` prints begins a new sweep.
+    let shown = "gpuvine show train.sh | sed -n 's/^command *//p'";
+    let again = format!("eval $({shown}); gpuvine wait train.sh; cat sweeps/sh/lr=1/runs/log");
+    desk.prints(&again, &["\n1 \n"]).await;
     desk.mesh.stop().await.unwrap();
 }
 
@@ -120,7 +143,7 @@ async fn a_running_job_has_its_step_and_loss_only_for_its_user() {
     let train = "echo 'step 70 loss 0.125'; exec sleep 600";
     let desk = Desk::with_nodes(&nodes, &[("train.sh", train)]).await;
     let id = desk.run("submit sh train.sh").await;
-    desk.run("until gpuvine jobs | grep -q 'step 70, loss 0.1250'; do :; done").await;
+    desk.run("until gpuvine jobs | grep -q 'step 70, loss 0.125'; do :; done").await;
     desk.prints("gpuvine logs train.sh; gpuvine logs sh", &["0.125\nstep 70 loss 0.125\n"]).await;
 
     let bob = &desk.mesh.nodes[2];

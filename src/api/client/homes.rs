@@ -262,6 +262,7 @@ impl Client {
             Err(ClientError::Api(error)) if error.is(Code::NoSuchJob) => (Vec::new(), Some(error)),
             Err(error) => return Err(error),
         };
+        let own = found.first().cloned();
         let mut missing = Vec::new();
         let answers = loop {
             let answers = self.ask_homes(async |home| home.job(text).await).await?;
@@ -306,7 +307,8 @@ impl Client {
             return Err(Code::AmbiguousJob.error(message).into());
         }
         if let Some(found) = found.pop() {
-            return Ok(found);
+            // Its home may know its end first, but only this node knows about its download.
+            return Ok(own.filter(|(_, job)| job.id == found.1.id).unwrap_or(found));
         }
         let unknown = unknown.unwrap_or_else(|| Code::NoSuchJob.error(""));
         Err(if is_alone {

@@ -11,6 +11,7 @@ use std::rc::Rc;
 use ignore::gitignore::{Gitignore, gitconfig_excludes_path};
 
 use super::copies::originals_of;
+use super::sweeps::is_of_sweep;
 use crate::client::project::git::{GitError, GitFolders, git, ignore_file};
 use crate::fs::stamp::UNFINISHED;
 use crate::model::outside::OUTSIDE;
@@ -140,6 +141,9 @@ impl Rules {
             Some(name) if name.as_bytes().starts_with(UNFINISHED) => return Decision::LeaveOut(""),
             _ if is_folder && is_environment(path) => {
                 return Decision::LeaveOut("virtual environment");
+            }
+            _ if is_folder && is_of_sweep(path) && !self.tracked.has(path) => {
+                return Decision::LeaveOut(GIT);
             }
             _ if is_folder && is_state(path) => {
                 return Decision::LeaveOut("state directory of gpuvine");

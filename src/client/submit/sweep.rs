@@ -7,14 +7,12 @@ use std::path::{Component, Path};
 
 use crate::client::Error;
 use crate::client::job::{Job, JobOptions};
+use crate::client::project::sweeps::{MARK, SWEEPS, is_of_sweep, mark};
 use crate::model::array::{Array, Indexes};
 use crate::model::command_line::script_of;
 use crate::model::folder::PATTERNS_MAX;
 use crate::model::sweep::{Each, RUNS_MAX, Sweep, TEXT_MAX, replace_names};
 use crate::model::text::{escape_glob, printable};
-
-/// Has a folder for each sweep that was submitted in the directory above it.
-const SWEEPS: &str = "sweeps";
 
 /// The folder of a new sweep. It is removed again unless the sweep is submitted.
 #[derive(Debug, Default)]
@@ -29,7 +27,7 @@ impl NewFolder {
 impl Drop for NewFolder {
     fn drop(&mut self) {
         if let Some(folder) = self.0.get_mut() {
-            crate::best_effort::remove_file(folder.join(".gitignore"));
+            crate::best_effort::remove_file(folder.join(MARK));
             // Neither goes if it has anything else.
             folder.ancestors().take(2).for_each(|folder| drop(fs::remove_dir(folder)));
         }
@@ -101,6 +99,7 @@ pub(super) fn place_results(job: &mut Job) -> Result<(NewFolder, bool), Error> {
     let Some(sweep) = job.details.sweep.as_mut().filter(|_| options.chdir.is_none()) else {
         return Ok(Default::default());
     };
+    options.out = options.out.iter().filter_map(|out| as_typed(out)).collect();
     let is_own = |out: &String| {
         sweep.each.iter().all(|each| each.len() == 1 || each.is_used_in(out.as_bytes()))
     };
@@ -129,6 +128,12 @@ pub(super) fn place_results(job: &mut Job) -> Result<(NewFolder, bool), Error> {
     };
     sweep.folder = Some(folder);
     Ok((new, is_inferred))
+}
+
+/// What a user has typed for an `--out` that `gpuvine show` prints for an earlier sweep.
+fn as_typed(out: &str) -> Option<String> {
+    let (folder, typed) = out.split_once("/*/").map_or((out, None), |(it, rest)| (it, Some(rest)));
+    if is_of_sweep(folder.as_ref()) { typed } else { Some(out) }.map(String::from)
 }
 
 /// Whether a path may lead out of the current directory.
@@ -188,7 +193,7 @@ fn free_folder(name: &str, new: Option<&mut NewFolder>) -> Result<String, Error>
             created => created.map_err(cannot)?,
         }
         *new.0.get_mut() = Some(std::path::absolute(&path)?);
-        fs::write(format!("{path}/.gitignore"), "*\n").map_err(cannot)?;
+        mark(path.as_ref()).map_err(cannot)?;
         return Ok(path);
     }
 }

@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use super::{Download, Fetched, Origin};
 use crate::api::{JobView, messages};
 use crate::client::project::is_summary;
+use crate::client::project::sweeps::SWEEPS;
 use crate::client::task_files::{LeftOut, not_copied, received};
 use crate::content::ranks::{RANK_SUFFIX, is_of_other_rank, why_all_is_missing};
 use crate::content::sqlite::is_database;
@@ -77,8 +78,10 @@ impl Received {
 impl Download {
     /// Says how much has arrived, and where. `None` if a job without `--out` has brought nothing.
     pub(crate) fn summary(&self, all: &Received) -> Option<String> {
+        let named = printable(&self.results.named.join(", "));
         let named = match self.scope() {
-            Scope::Named => printable(&self.results.named.join(", ")),
+            Scope::Named => named,
+            Scope::Agreed if named.starts_with(SWEEPS) => named,
             _ if all.places.is_empty() => "the project".into(),
             _ => all.places.clone(),
         };

@@ -45,10 +45,13 @@ fn talk(what: &str, cache: Option<&Path>, is_done: &Receiver<()>) {
             return;
         }
         let added = cache.map(|cache| bytes_in(cache).saturating_sub(before));
-        let size = added.map(|bytes| format!(": {} so far", ByteSize(bytes).display().si()));
+        let size = added.map(|bytes| format!(" and {}", ByteSize(bytes).display().si()));
         let size = size.unwrap_or_default();
         time += pause;
-        tell(&format!("still preparing after {}{size}", humantime::format_duration(time)));
+        tell(&format!(
+            "preparing the environment: {}{size} so far",
+            humantime::format_duration(time)
+        ));
     }
 }
 

@@ -175,6 +175,14 @@ def test_commands_jobs_gpus_and_logs():
     assert "1 succeeded, 1 failed" in str(error)
 
 
+def test_jobs_are_compared_by_their_metrics():
+    for loss in ("0.5", "nan", "0.25"):
+        gpuvine.submit(["sh", "-c", "echo step 1 loss $0", loss], name="fit").result()
+    runs = gpuvine.compare("fit")
+    assert [str(run.metrics["loss"]) for run in runs] == ["0.25", "0.5", "nan"]
+    assert "0.25" in str(runs[0].arguments) and runs[0].state == "succeeded"
+
+
 def test_the_daemon_of_a_user_is_found_without_a_variable(lab, monkeypatch):
     Path("gpuvine").symlink_to(lab.root / "laptop")
     monkeypatch.delenv("GPUVINE_DIR")

@@ -20,8 +20,8 @@ const AXES = { step: "step", epoch: "epoch", order: "value no." };
 export function shortValue(value) {
   if (value === null) return "NaN";
   const size = Math.abs(value);
-  if (size > 0 && (size < 0.001 || size >= 1e6)) return value.toExponential(2);
-  return size >= 1000 || size === 0 ? value.toFixed(0) : value.toPrecision(4);
+  if (size > 0 && (size < 0.0001 || size >= 1e6)) return value.toExponential(2);
+  return size >= 1000 ? value.toFixed(0) : String(Number(value.toPrecision(4)));
 }
 
 /** @param {number} position */

@@ -15,6 +15,7 @@ use crate::client::inference::facts::{
 };
 use crate::client::project::outgoing::{KeySearch, Secrecy};
 use crate::client::project::outside::place_for;
+use crate::client::project::sweeps::has_sweep;
 use crate::client::project::{LINK_TO, Project, Scan, shared_folders};
 use crate::client::start_files::Named;
 use crate::config::machine::is_on_shared_file_system;
@@ -104,7 +105,9 @@ impl Search<'_> {
         let mut paths = BTreeSet::new();
         for entry in &self.scan.left_out {
             let inside = named.keys().filter(|path| path.starts_with(&entry.at) && path.exists());
-            if entry.is_ignored_by_git() {
+            if entry.is_ignored_by_git() && has_sweep(&entry.at) {
+                paths.extend(inside.cloned());
+            } else if entry.is_ignored_by_git() {
                 paths.insert(entry.at.clone());
                 if !entry.at.is_symlink() {
                     paths.extend(inside.cloned().chain(links_in(&entry.at)));

@@ -63,8 +63,8 @@ impl Scan {
             let more = search_included(root, places, earlier, &additions.included)?;
             self.add_included(more, &additions.included);
         }
-        if earlier.is_some_and(|earlier| earlier.is_inferred) {
-            self.add_downloads(root, places);
+        if let Some(earlier) = earlier.filter(|earlier| earlier.is_inferred) {
+            self.add_downloads(root, places, earlier);
             // They have the limit of results, also if git does not ignore them.
             let results = index_of(root).larger_than(LENT_FILE_MIN).into_iter();
             self.ignored.extend(results.map(|(path, _)| path.into_vec()));

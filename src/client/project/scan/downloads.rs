@@ -7,8 +7,9 @@ use std::path::Path;
 use std::rc::Rc;
 
 use super::additions::own_rules_above;
-use super::{Found, Scan, What};
+use super::{Earlier, Found, Scan, What};
 use crate::client::project::rules::{Decision, OWN, Rules};
+use crate::client::project::sweeps::is_of_sweep;
 use crate::fs::stamp::Stamp;
 use crate::model::files::{ancestors, split};
 use crate::model::outside::below_outside;
@@ -16,7 +17,7 @@ use crate::results::indexes::index_of;
 
 impl Scan {
     /// Adds the unedited downloads that only the rules of git, or a guess, have left out.
-    pub(super) fn add_downloads(&mut self, root: &Path, data: &[&Path]) {
+    pub(super) fn add_downloads(&mut self, root: &Path, data: &[&Path], earlier: &Earlier) {
         let mut added = Vec::new();
         let mut folders = BTreeSet::new();
         let mut rules = BTreeMap::new();
@@ -25,11 +26,14 @@ impl Scan {
             let is_second_version = split(&path).1.windows(5).any(|part| part == b".job-");
             let is_elsewhere = data.iter().any(|place| relative.starts_with(place))
                 || below_outside(&path).is_some();
-            if self.has(&path) || is_second_version || is_elsewhere {
+            if self.has(&path) || is_second_version || is_elsewhere || !earlier.has(&path) {
                 continue;
             }
 
             let at = root.join(relative);
+            if !earlier.is_result(&path) && at.ancestors().any(is_of_sweep) {
+                continue;
+            }
             let Ok(found) = at.symlink_metadata() else { continue };
             if common.is_at(&at, Stamp::from(&found)) && self.may_add(root, &path, &mut rules) {
                 let what = match at.read_link() {
