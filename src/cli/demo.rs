@@ -52,9 +52,9 @@ exit 1"#,
     ),
 ];
 
-/// The sweep that runs in `examples/sweep`. Its pauses let the user watch the curves grow.
+/// A sweep of the script in `examples/sweep`. Its pauses let the user watch the curves grow.
 const SWEEP: &str = "submit --name sweep --notify none --gpus rtx4090:1 --array 0-5%1 \
-                     --each lr=0.3,0.01,0.03,0.1,1,10 python3 train.py --lr {lr} --pause 0.25";
+                     --each lr=0.3,0.01,0.03,0.1,1,10 python3 spirals.py --lr {lr} --pause 0.25";
 
 /// How many GPUs the jobs use without the sweep, once `too-big` has failed.
 const BUSY_GPUS: usize = 2;
@@ -185,8 +185,10 @@ async fn set_up(mesh: &mut Mesh) -> Result<String, Failure> {
 
     let has_python = find_program("python3".as_ref(), PATH.as_ref()).is_some();
     if has_python {
+        // With its own name, the script leaves `train.py` to the user's jobs.
+        fs::copy(examples.join("sweep/train.py"), work_folder(mesh).join("spirals.py"))?;
         let mut submit = mesh.command(LAPTOP, std::env::current_exe()?);
-        submit.args(SWEEP.split_whitespace()).current_dir(examples.join("sweep"));
+        submit.args(SWEEP.split_whitespace()).current_dir(work_folder(mesh));
         let told = tokio::process::Command::from(submit).kill_on_drop(true).output().await?;
         if !told.status.success() {
             let why = String::from_utf8_lossy(&told.stderr);
