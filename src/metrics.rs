@@ -30,8 +30,8 @@ use self::text::Text;
 /// Most bytes of a line. A longer line is skipped.
 const LINE_MAX: usize = 64 * 1024;
 
-/// A file in which so many lines have no metric is a data set or another log.
-const BARREN_LINES: u64 = 10_000;
+/// A file in which so many bytes have no metric is a data set or another log.
+const BARREN_BYTES: usize = 4 * 1024 * 1024;
 
 /// After each so many redraws of progress bars, a smaller part of the next ones is read. A curve
 /// keeps far fewer points anyway.
@@ -75,7 +75,7 @@ pub(crate) struct Reader {
     line: Vec<u8>,
     /// Whether the present line is too long, or lacks its beginning.
     skips_line: bool,
-    lines: u64,
+    bytes: usize,
     /// The states of progress bars that another state has replaced.
     redraws: u64,
 }
@@ -96,11 +96,12 @@ impl Reader {
             Format::TensorBoard => Parser::Events(Events::default()),
         };
         let found = Collection::of_source(format, source);
-        Self { parser, found, line: Vec::new(), skips_line: false, lines: 0, redraws: 0 }
+        Self { parser, found, line: Vec::new(), skips_line: false, bytes: 0, redraws: 0 }
     }
 
     /// Takes the next bytes.
     pub(crate) fn read(&mut self, mut bytes: &[u8]) {
+        self.bytes = self.bytes.saturating_add(bytes.len());
         if let Parser::Events(events) = &mut self.parser {
             return events.read(bytes, &mut self.found);
         }
@@ -128,7 +129,7 @@ impl Reader {
 
     /// Whether the rest of a file is not worth reading.
     pub(crate) fn has_given_up(&self) -> bool {
-        let is_barren = self.lines >= BARREN_LINES && self.found.is_empty();
+        let is_barren = self.bytes >= BARREN_BYTES && self.found.is_empty();
         match &self.parser {
             Parser::Text(_) => is_barren,
             Parser::Table(table) => is_barren || table.is_unrelated(),
@@ -170,7 +171,6 @@ impl Reader {
         if std::mem::take(&mut self.skips_line) || line.is_empty() {
             return;
         }
-        self.lines += 1;
         match &mut self.parser {
             Parser::Text(text) => text.read_line(line, &mut self.found),
             Parser::Table(table) => table.read_line(line, &mut self.found),

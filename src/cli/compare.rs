@@ -5,7 +5,7 @@ use super::output::{Printer, without_formulas};
 use crate::api::client::Client;
 use crate::client::comparison::{Comparison, Ranking, Run, short_position, short_value};
 use crate::client::progress::Notice;
-use crate::metrics::{Axis, Curve, is_metric};
+use crate::metrics::{Axis, Curve};
 use crate::model::text::shorten;
 
 /// The metrics that the table has unless its user names some.
@@ -65,9 +65,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         return printer.line(&csv(&comparison, &metrics).map_err(std::io::Error::other)?);
     }
     if metrics.is_empty() {
-        let first = comparison.metrics.iter().take(METRICS_MAX).enumerate();
-        metrics
-            .extend(first.filter(|(at, name)| *at == 0 || is_metric(name)).map(|(_, name)| name));
+        metrics.extend(comparison.metrics.iter().take(METRICS_MAX));
     }
     metrics.extend(comparison.sorted_by.iter().find(|name| !metrics.contains(name)));
     let exit = printer.value(&comparison, |all| table(all, &metrics, printer))?;

@@ -6,7 +6,7 @@ mod choice;
 
 use std::collections::BTreeMap;
 
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, stream};
 use serde::Serialize;
 
 use super::Error;
@@ -82,7 +82,17 @@ impl Comparison {
     ) -> Result<Self, Error> {
         let (chosen, mut missing) = choice::runs(named, client).await?;
         let read = stream::iter(&chosen).map(|(home, id)| read(home, id, points));
-        let found: Vec<(JobView, Metrics)> = read.buffered(AT_ONCE).try_collect().await?;
+        let (mut found, mut errors) = (Vec::new(), Vec::new());
+        for read in read.buffered(AT_ONCE).collect::<Vec<_>>().await {
+            match read {
+                Ok(run) => found.push(run),
+                Err(error) => errors.push(error),
+            }
+        }
+        if let Some(error) = errors.pop_if(|_| found.is_empty()) {
+            return Err(error.into());
+        }
+        missing.extend(errors.iter().map(ToString::to_string));
         missing.extend(found.iter().filter_map(|(_, metrics)| metrics.missing.clone()));
         missing.sort_unstable();
         missing.dedup();
@@ -102,7 +112,9 @@ impl Comparison {
             let index = split_element(&job.id).map(|(_, index)| index);
             let sweep = job.details.sweep.as_ref().zip(index);
             let mut run = Run {
-                run: index.filter(|_| is_one_array).map_or(job.id.clone(), |it| it.to_string()),
+                run: index
+                    .filter(|_| is_one_array)
+                    .map_or_else(|| job.id.clone(), |it| it.to_string()),
                 state: job.state,
                 arguments,
                 results: sweep.and_then(|(sweep, index)| sweep.place(index)),
@@ -112,14 +124,17 @@ impl Comparison {
                 curves: BTreeMap::new(),
                 id: job.id,
             };
+            let names: Vec<String> = curves.iter().map(|curve| curve.name.clone()).collect();
             for curve in curves {
                 let key = key_of(&curve.name);
-                let known = columns.iter().position(|(known, _)| *known == key);
-                let at = known.unwrap_or(columns.len());
+                let is_free = |name| !names.contains(name) && !run.curves.contains_key(name);
+                let exact = columns.iter().find(|(_, name)| *name == curve.name);
+                let alike = columns.iter().find(|(known, name)| *known == key && is_free(name));
+                let known = exact.or(alike).map(|(_, name)| name.clone());
                 columns.extend(known.is_none().then(|| (key, curve.name.clone())));
-                let name = &columns[at].1;
-                run.values.entry(name.clone()).or_insert_with(|| ranking.value_of(&curve));
-                run.curves.entry(name.clone()).or_insert(curve);
+                let name = known.unwrap_or_else(|| curve.name.clone());
+                run.values.insert(name.clone(), ranking.value_of(&curve));
+                run.curves.insert(name, curve);
             }
             runs.push(run);
         }
@@ -131,7 +146,11 @@ impl Comparison {
     /// The metric that a user means by a name.
     pub(crate) fn metric(&self, name: &str) -> Result<&String, Error> {
         let exact = self.metrics.iter().find(|metric| *metric == name);
-        let found = exact.or_else(|| self.metrics.iter().find(|it| key_of(it) == key_of(name)));
+        let with_key = |key: String| self.metrics.iter().find(|metric| key_of(metric) == key);
+        // `acc` means `val_acc` rather than `train_acc`.
+        let of_validation =
+            with_key(format!("val_{}", key_of(name))).filter(|_| !name.contains("train"));
+        let found = exact.or(of_validation).or_else(|| with_key(key_of(name)));
         found.ok_or_else(|| {
             let told = Error::usage(format!("no run has the metric `{}`", printable(name)));
             match self.metrics.is_empty() {
@@ -146,8 +165,10 @@ impl Comparison {
         let usual = self.metrics.iter().filter(|name| is_metric(name));
         // The loss of an agent says little about how well it acts.
         let is_reward = |name: &str| name.contains("rew") || name.contains("return");
-        let usual = usual
-            .min_by_key(|name| (!is_reward(name), !is_of_validation(name), name.contains("test")));
+        let usual = usual.min_by_key(|name| {
+            let is_of_one_batch = name.ends_with("step");
+            (!is_reward(name), !is_of_validation(name), name.contains("test"), is_of_one_batch)
+        });
         let named = ranking.metric.as_deref().map(|name| self.metric(name)).transpose()?;
         let Some(metric) = named.or(usual).cloned() else { return Ok(()) };
         let sign = if is_better_when_low(&metric) { 1.0 } else { -1.0 };
@@ -172,6 +193,10 @@ async fn read(home: &Client, id: &str, points: usize) -> Result<(JobView, Metric
         Err(ClientError::Api(error)) if error.is(Code::NoSuchPath) => {
             let missing = Some(format!("{} has a version before 0.5", job.home));
             Metrics { curves: Vec::new(), missing }
+        }
+        Ok(Metrics { curves, missing: None }) if job.files_removed.is_some() => {
+            let job = split_element(id).map_or(id, |(array, _)| array);
+            Metrics { curves, missing: Some(format!("the nodes have removed the files of {job}")) }
         }
         metrics => metrics?,
     };

@@ -107,6 +107,8 @@ pub(crate) struct FolderLanes {
     pub(crate) files: Lane,
     /// They find and hash the files that users want. They may read for hours.
     pub(crate) collecting: Lane,
+    /// They read metrics, which views ask for again and again.
+    pub(crate) metrics: Lane,
 }
 
 impl FolderLanes {
@@ -114,7 +116,11 @@ impl FolderLanes {
     pub(crate) fn of(&self, home: NodeId, owner: &str) -> Self {
         let (node, user) = (home.to_string(), format!("{owner}@{home}"));
         let part = |lane: &Lane| lane.part(&node, HOME_THREADS).part(&user, USER_THREADS);
-        Self { files: part(&self.files), collecting: part(&self.collecting) }
+        Self {
+            files: part(&self.files),
+            collecting: part(&self.collecting),
+            metrics: part(&self.metrics),
+        }
     }
 }
 
@@ -149,6 +155,7 @@ impl Files {
             folders: FolderLanes {
                 files: Lane::new(FOLDER_THREADS),
                 collecting: Lane::new(FOLDER_THREADS),
+                metrics: Lane::new(FOLDER_THREADS),
             },
         })
     }

@@ -39,6 +39,14 @@ pub(crate) enum Axis {
     Order,
 }
 
+/// The points that all attempts have for one series.
+struct Joined {
+    series: Series,
+    restarts: usize,
+    /// The latest attempt among them.
+    attempt: usize,
+}
+
 impl Curve {
     /// Keeps at most so many evenly spaced points, with the last one.
     pub(crate) fn thin(&mut self, most: usize) {
@@ -55,27 +63,30 @@ impl Curve {
 
 /// The curves of a job, given the series of each attempt. The loss comes first.
 pub(crate) fn curves(attempts: Vec<Vec<Series>>) -> Vec<Curve> {
-    let mut joined: Vec<(Series, usize)> = Vec::new();
-    for series in attempts.into_iter().flat_map(|all| all.into_iter().take(SERIES_MAX)) {
-        let mut series = series.checked();
-        match joined.iter_mut().find(|(known, _)| known.is_continued_by(&series)) {
-            Some((known, restarts)) => {
-                known.points.append(&mut series.points);
-                known.source = series.source;
-                *restarts += 1;
+    let mut joined: Vec<Joined> = Vec::new();
+    for (attempt, all) in attempts.into_iter().enumerate() {
+        for mut series in all.into_iter().take(SERIES_MAX).map(Series::checked) {
+            match joined.iter_mut().find(|known| known.series.is_continued_by(&series)) {
+                Some(known) => {
+                    known.series.points.append(&mut series.points);
+                    known.series.source = series.source;
+                    known.restarts += 1;
+                    known.attempt = attempt;
+                }
+                None => joined.push(Joined { series, restarts: 0, attempt }),
             }
-            None => joined.push((series, 0)),
         }
     }
 
-    let candidates = joined.into_iter().map(|(series, restarts)| (series.format, series, restarts));
-    let mut candidates: Vec<_> = candidates
-        .filter_map(|(format, it, restarts)| Some((format, curve(it, restarts)?)))
-        .collect();
-    candidates
-        .order_by_key(|(format, it)| Reverse((it.points.len() > 1, *format, it.points.len())));
+    let candidates = joined.into_iter().filter_map(|Joined { series, restarts, attempt }| {
+        Some((series.format, attempt, curve(series, restarts)?))
+    });
+    let mut candidates: Vec<_> = candidates.collect();
+    candidates.order_by_key(|(format, attempt, curve)| {
+        Reverse((curve.points.len() > 1, *format, *attempt, curve.points.len()))
+    });
     let mut chosen: Vec<(Format, String, Curve)> = Vec::new();
-    for (format, curve) in candidates {
+    for (format, _, curve) in candidates {
         let key = key_of(&curve.name);
         // One source may have both `loss` and `train_loss`, which then differ.
         let is_known = chosen.iter().any(|(other_format, other_key, other)| {
@@ -161,7 +172,7 @@ fn epochs(points: &[Point]) -> Vec<f64> {
     let mut positions = Vec::new();
     for group in groups {
         for (number, point) in (1..).zip(group) {
-            let part = point.part.unwrap_or(f64::from(number) / longest);
+            let part = point.part.unwrap_or_else(|| f64::from(number) / longest);
             positions.push(epoch_of(point) - first + part);
         }
     }

@@ -94,7 +94,7 @@ impl<'a> Line<'a> {
         if let Meaning::Split(split) = meaning {
             self.split = Some(split);
         }
-        let Some((separator, number, end)) = named_number(after) else { return false };
+        let Some((separator, number, end)) = named_number(after, meaning) else { return false };
         let meaning_before = word_before.map(meaning_of);
         let qualifier = word_before.filter(|_| meaning_before == Some(Meaning::Unknown));
         let is_best = qualifier.is_some_and(|word| word.eq_ignore_ascii_case(b"best"));
@@ -180,7 +180,7 @@ fn word_length(text: &[u8]) -> usize {
 }
 
 /// The number that follows a name, and the text after that number.
-fn named_number(text: &[u8]) -> Option<(Separator, Number, &[u8])> {
+fn named_number(text: &[u8], meaning: Meaning) -> Option<(Separator, Number, &[u8])> {
     let text = skip(text, b"'\"");
     let trimmed = text.trim_ascii_start();
     let (separator, rest) = match trimmed {
@@ -191,9 +191,24 @@ fn named_number(text: &[u8]) -> Option<(Separator, Number, &[u8])> {
     };
     let rest = skip(rest, b" \t'\"[");
     let unwrapped = WRAPPERS.iter().find_map(|wrapper| rest.strip_prefix(*wrapper));
-    let (number, end) = number(unwrapped.unwrap_or(rest))?;
+    let step = (meaning == Meaning::Step).then(|| grouped_number(rest)).flatten();
+    let (number, end) = step.or_else(|| number(unwrapped.unwrap_or(rest)))?;
     // The name of a progress bar.
     (!end.starts_with(b"%|")).then_some((separator, number, end))
+}
+
+/// A counter with commas between its thousands, as in `1,500` and `990/10,000`.
+fn grouped_number(text: &[u8]) -> Option<(Number, &[u8])> {
+    let mut plain = Vec::new();
+    let mut rest = text;
+    while let [first @ (b'0'..=b'9' | b'/' | b','), after @ ..] = rest
+        && (*first != b',' || digits(after) == 3)
+    {
+        plain.extend((*first != b',').then_some(first));
+        rest = after;
+    }
+    let has_commas = plain.len() + rest.len() < text.len();
+    number(&plain).filter(|(_, end)| has_commas && end.is_empty()).map(|(it, _)| (it, rest))
 }
 
 fn in_parentheses(text: &[u8]) -> Option<f64> {

@@ -132,7 +132,10 @@ pub(crate) fn is_of_validation(name: &str) -> bool {
 
 pub(crate) fn is_better_when_low(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
-    words(name.as_bytes()).any(|word| is_error(word) || matches!(word, b"l1" | b"l2"))
+    words(name.as_bytes()).any(|word| {
+        let letters = word.iter().take_while(|byte| byte.is_ascii_alphabetic()).count();
+        is_error(&word[..letters]) || matches!(word, b"l1" | b"l2")
+    })
 }
 
 /// One spelling for the names of one metric: `val_loss` for `eval/loss` and for `Loss/valid`, and

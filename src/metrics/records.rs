@@ -12,12 +12,16 @@ const NAMING_FIELDS: [&str; 4] = ["name", "metric", "tag", "key"];
 /// The fields that say whether a record is about the training or the validation.
 const SPLIT_FIELDS: [&str; 6] = ["split", "phase", "mode", "stage", "set", "type"];
 
+/// Most lines above the header of a CSV file.
+const TITLES_MAX: usize = 4;
+
 /// A CSV file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Table {
     delimiter: u8,
-    /// Empty before the first line.
+    /// Empty before the header.
     columns: Vec<String>,
+    titles: usize,
 }
 
 impl Table {
@@ -28,21 +32,24 @@ impl Table {
         if self.columns.is_empty() {
             let count = |delimiter: &u8| line.iter().filter(|byte| *byte == delimiter).count();
             self.delimiter = [b'\t', b';', b','].into_iter().max_by_key(count).unwrap_or(b',');
-            self.columns = self.cells(line);
+            let cells = self.cells(line);
+            if is_header(&cells) && !self.is_unrelated() {
+                self.columns = cells;
+            } else {
+                self.titles += 1;
+            }
             return;
         }
         let cells = self.cells(line);
         // Spreadsheets may leave out empty cells at the end, or add some.
-        if cells.iter().skip(self.columns.len()).all(String::is_empty) && !self.is_unrelated() {
+        if cells.iter().skip(self.columns.len()).all(String::is_empty) {
             add_record(&Vec::from_iter(self.columns.iter().cloned().zip(cells)), found);
         }
     }
 
-    /// Whether the first line shows that the file has data or predictions.
-    pub(super) fn is_unrelated(&self) -> bool {
-        let counts = |column: &String| is_counter(meaning_of(column.as_bytes()));
-        let is_loss = |column: &String| column.to_ascii_lowercase().contains("loss");
-        !self.columns.is_empty() && !self.columns.iter().any(|it| counts(it) || is_loss(it))
+    /// Whether the first lines show that the file has data or predictions.
+    pub(super) const fn is_unrelated(&self) -> bool {
+        self.titles > TITLES_MAX
     }
 
     /// A cell with a line break ends its row, which then has no further metrics.
@@ -56,9 +63,20 @@ impl Table {
     }
 }
 
+/// Whether a row names the columns of metrics, and is no sentence.
+fn is_header(cells: &[String]) -> bool {
+    let counts = |cell: &String| is_counter(meaning_of(cell.as_bytes()));
+    let is_loss = |cell: &String| cell.to_ascii_lowercase().contains("loss");
+    let is_sentence = matches!(cells, [only] if only.contains(' '));
+    !is_sentence && cells.iter().any(|cell| counts(cell) || is_loss(cell))
+}
+
 /// Reads a line if it is a JSON object. Returns whether it is one.
 pub(super) fn read_json(line: &[u8], found: &mut Collection) -> bool {
+    // The objects may be the items of a list, one on each line.
     let line = line.trim_ascii();
+    let line = line.strip_prefix(b"[").unwrap_or(line);
+    let line = line.strip_suffix(b",").or_else(|| line.strip_suffix(b"]")).unwrap_or(line);
     if !line.starts_with(b"{") || !line[1..].trim_ascii_start().starts_with(b"\"") {
         return false;
     }
@@ -117,7 +135,7 @@ pub(super) fn add_record(fields: &[(String, String)], found: &mut Collection) {
             Meaning::Epoch => position.epoch = position.epoch.or(Some(number)),
             // Of `batch` and `global_step`, the larger one counts the whole training.
             Meaning::Step => {
-                position.step = Some(position.step.map_or(number, |it| it.max(number)))
+                position.step = Some(position.step.map_or(number, |it| it.max(number)));
             }
             Meaning::NoMetric => {}
             meaning => values.push((name, meaning, number)),

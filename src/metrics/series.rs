@@ -68,12 +68,12 @@ pub(crate) struct Series {
 pub(crate) struct Collection {
     format: Format,
     source: String,
-    all: Vec<Sample>,
+    all: Vec<Growing>,
 }
 
 /// A series that grows. Each point has its number among all that were added.
 #[derive(Clone, Debug)]
-struct Sample {
+struct Growing {
     series: Series,
     evidence: Evidence,
     count: u64,
@@ -108,8 +108,11 @@ impl Shape {
 impl Series {
     /// Whether another series continues this one, as after a restart.
     pub(super) fn is_continued_by(&self, other: &Self) -> bool {
+        // The next file of a log has another number or time in its name, or another folder.
+        let kind =
+            |source: &str| source.rsplit('/').next().map(|it| it.replace(char::is_numeric, ""));
         (&self.name, self.format, self.shape) == (&other.name, other.format, other.shape)
-            && (self.format != Format::Output || self.source == other.source)
+            && (self.format == Format::TensorBoard || kind(&self.source) == kind(&other.source))
     }
 
     /// Keeps to the limits, whatever another node has sent.
@@ -139,33 +142,33 @@ impl Collection {
     }
 
     pub(super) fn memory(&self) -> usize {
-        let points: usize = self.all.iter().map(|sample| sample.even.capacity()).sum();
-        self.all.len() * size_of::<Sample>() + points * size_of::<Point>()
+        let points: usize = self.all.iter().map(|growing| growing.even.capacity()).sum();
+        self.all.len() * size_of::<Growing>() + points * size_of::<Point>()
     }
 
     pub(super) fn add(&mut self, name: &str, shape: Shape, evidence: Evidence, point: Point) {
         let name = &name[..name.floor_char_boundary(4 * NAME_MAX)];
-        let is_meant = |it: &&mut Sample| it.series.shape == shape && it.series.name == name;
-        if let Some(sample) = self.all.iter_mut().find(is_meant) {
-            sample.evidence = sample.evidence.min(evidence);
-            return sample.push(point);
+        let is_meant = |it: &&mut Growing| it.series.shape == shape && it.series.name == name;
+        if let Some(growing) = self.all.iter_mut().find(is_meant) {
+            growing.evidence = growing.evidence.min(evidence);
+            return growing.push(point);
         }
         if self.has_room_for(name) {
             let (name, format, source) = (name.into(), self.format, self.source.clone());
             let series = Series { name, format, source, shape, points: vec![point] };
-            self.all.push(Sample::new(series, evidence));
+            self.all.push(Growing::new(series, evidence));
         }
     }
 
     /// Adds the series of a source. One that continues a known series is appended to that.
     pub(crate) fn extend(&mut self, all: Vec<Series>) {
         for series in all {
-            if let Some(sample) = self.all.iter_mut().find(|it| it.series.is_continued_by(&series))
+            if let Some(growing) = self.all.iter_mut().find(|it| it.series.is_continued_by(&series))
             {
-                sample.series.source = series.source;
-                series.points.into_iter().for_each(|point| sample.push(point));
+                growing.series.source = series.source;
+                series.points.into_iter().for_each(|point| growing.push(point));
             } else if self.has_room_for(&series.name) {
-                self.all.push(Sample::new(series, Evidence::OneValue));
+                self.all.push(Growing::new(series, Evidence::OneValue));
             }
         }
     }
@@ -177,7 +180,7 @@ impl Collection {
     pub(crate) fn into_series(self) -> Vec<Series> {
         // Keras has the same names in the folders `train` and `validation`.
         let split = self.source.rsplit('/').take(2).find_map(|name| split_of_file(name));
-        let mut all: Vec<_> = self.all.into_iter().filter_map(Sample::finish).collect();
+        let mut all: Vec<_> = self.all.into_iter().filter_map(Growing::finish).collect();
         for series in &mut all {
             if let Some(split) = split.filter(|_| split_in(series.name.as_bytes()).is_none()) {
                 series.name.insert_str(0, &format!("{split}_"));
@@ -199,13 +202,13 @@ fn split_of_file(name: &str) -> Option<&'static str> {
     Some(split.word()).filter(|word| *word != "train")
 }
 
-impl Sample {
+impl Growing {
     fn new(mut series: Series, evidence: Evidence) -> Self {
         let points = std::mem::take(&mut series.points);
         let (even, marked) = (Vec::new(), [None; 4]);
-        let mut sample = Self { series, evidence, count: 0, stride: 1, even, marked };
-        points.into_iter().for_each(|point| sample.push(point));
-        sample
+        let mut growing = Self { series, evidence, count: 0, stride: 1, even, marked };
+        points.into_iter().for_each(|point| growing.push(point));
+        growing
     }
 
     fn push(&mut self, point: Point) {

@@ -142,6 +142,7 @@ fn lines_of_hand_written_loops() {
         ("it 1 loss=tensor(0.5, grad_fn=<Mean>)\nit 2 loss=tensor(0.25)\n", "loss 1=0.5 2=0.25"),
         ("\x1b[32miter 7\x1b[0m | loss 1e-3\r\n", "loss 7=0.001"),
         ("{\"step\": 3, \"val\": {\"loss\": NaN}}\n", "val/loss 3=NaN"),
+        ("step 990/1,500, loss 0.5\nstep 1,000/1,500, loss 0.4\n", "loss 990=0.5 1000=0.4"),
         ("epoch 3: val_acc 91.5%\n", "val_acc 3=91.5"),
         (
             "epoch  train loss  time\n0  0.5  00:05\nSaved\n1  0.4  00:04\n",
@@ -166,6 +167,7 @@ fn a_table_as_spreadsheets_save_it() {
         "sep=;\nstep;loss\n1;0,5\n2;0,25\n",
         "\"step\", \"loss\",\r1,\"0,5\",\r2,0.25,,\r",
         "\tstep\tloss\n0\t1\t0.5\n1\t2\t0.25\n\tstep\tloss\n",
+        "The loss of a run\n\nexported today\nstep,loss\n1,0.5\n2,0.25\n",
         "step,metric,value\n1,loss,0.5\n2,loss,0.25\n",
     ] {
         assert_eq!(found(Format::Csv, text), "loss 1=0.5 2=0.25", "{text}");
@@ -185,6 +187,23 @@ fn a_resumed_training_replaces_the_steps_that_it_repeats() {
     let attempts = ["step 1 loss 0.9\nstep 2 loss 0.8\nstep 3 loss 0.7\n", "step 2 loss 0.5\n"];
     let attempts = attempts.map(|text| series_in(Format::Output, "stdout", text.as_bytes(), 9));
     assert_eq!(curves(attempts.into())[0].points, [(1.0, Some(0.9)), (2.0, Some(0.5))]);
+}
+
+#[test]
+fn only_the_next_file_of_the_same_log_continues_a_curve() {
+    for (next, points) in [("version_1/run2_fit.csv", 3), ("version_0/run1_check.csv", 2)] {
+        let mut found = Collection::of_task();
+        let first = b"step,loss\n1,0.9\n2,0.8";
+        found.extend(series_in(Format::Csv, "version_0/run1_fit.csv", first, 9));
+        found.extend(series_in(Format::Csv, next, b"step,loss\n3,0.7", 9));
+        assert_eq!(curves(vec![found.into_series()])[0].points.len(), points, "{next}");
+    }
+}
+
+#[test]
+fn errors_are_better_when_low_also_with_a_number() {
+    assert!(["val_err1", "loss2", "eval/wer", "L1"].into_iter().all(is_better_when_low));
+    assert!(!["top1", "val_acc", "f1"].into_iter().any(is_better_when_low));
 }
 
 #[test]

@@ -96,8 +96,8 @@ impl Text {
         }
         self.bar = line.bar.or(self.bar);
 
-        let step = line.step.or(line.bar.map(|(done, _)| done));
-        let epoch = self.epoch.or((self.passes > 0).then_some(self.passes.into()));
+        let step = line.step.or_else(|| line.bar.map(|(done, _)| done));
+        let epoch = self.epoch.or_else(|| (self.passes > 0).then(|| self.passes.into()));
         let part = line.bar.map(|(done, all)| done / all);
         self.step = step.filter(|_| part.is_none() || epoch.is_none());
         Point { epoch, step, part, ..Point::default() }

@@ -317,6 +317,7 @@ impl Details {
             options.iter().map(|option| option.len() + 1).sum::<usize>() > BYTES_MAX
         };
         self.file_options.take_if(is_too_long);
+        self.sweep.take_if(|sweep| sweep.is_too_long());
         self.service = self.public().service;
         (self.interruptions, self.standing) = (None, None);
         self.pipeline = self.pipeline.map(|whole| {

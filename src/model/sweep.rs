@@ -24,6 +24,8 @@ pub(crate) struct Sweep {
     /// The folder with a *place* for the results of each run, from where the command starts.
     /// `None` if `--out` names other paths for each run.
     pub(crate) folder: Option<String>,
+    /// The variables of `-e` whose values have a name in braces.
+    pub(crate) variables: Vec<String>,
 }
 
 /// `NAME=VALUES`
@@ -42,6 +44,12 @@ enum Part {
     Range(i64, u32),
 }
 
+impl Sweep {
+    pub(crate) fn is_too_long(&self) -> bool {
+        self.each.iter().map(|each| each.text.len()).sum::<usize>() > TEXT_MAX
+    }
+}
+
 impl Each {
     pub(crate) fn len(&self) -> u32 {
         self.parts.iter().map(Part::len).fold(0, u32::saturating_add)
@@ -58,10 +66,8 @@ impl Each {
         String::new()
     }
 
+    /// Finds the mistakes that people make when they type values.
     fn check(&self) -> Result<(), String> {
-        if self.len() > RUNS_MAX {
-            return Err(format!("a sweep can have at most {RUNS_MAX} runs"));
-        }
         let values: Vec<String> = (0..self.len()).map(|position| self.value(position)).collect();
         let mut seen = BTreeSet::new();
         let twice = values.iter().find(|value| !seen.insert(*value));
@@ -91,20 +97,7 @@ impl FromStr for Each {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if text.len() > TEXT_MAX {
-            return Err(format!(
-                "it has more than {TEXT_MAX} bytes; a range such as 0..99 is shorter"
-            ));
-        }
-        let (name, values) = text
-            .split_once('=')
-            .ok_or("expected NAME=VALUES without spaces, e.g. lr=1e-3,3e-4 or seed=0..2")?;
-        let name = name.trim();
-        if !is_variable_name(&name.replace(['-', '.'], "_")) {
-            return Err(format!("`{}` is not a name; use letters, digits, _ and -", shown(name)));
-        }
-        let parts = split(values).iter().map(|value| value.parse()).collect::<Result<_, _>>()?;
-        let each = Self { text: text.into(), name: name.into(), parts };
+        let each = Self::try_from(text.to_owned())?;
         each.check().map(|()| each)
     }
 }
@@ -185,7 +178,24 @@ impl TryFrom<String> for Each {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        text.parse()
+        if text.len() > TEXT_MAX {
+            return Err(format!(
+                "it has more than {TEXT_MAX} bytes; a range such as 0..99 is shorter"
+            ));
+        }
+        let (name, values) = text
+            .split_once('=')
+            .ok_or("expected NAME=VALUES without spaces, e.g. lr=1e-3,3e-4 or seed=0..2")?;
+        let name = name.trim();
+        if !is_variable_name(&name.replace(['-', '.'], "_")) {
+            return Err(format!("`{}` is not a name; use letters, digits, _ and -", shown(name)));
+        }
+        let parts = split(values).iter().map(|value| value.parse()).collect::<Result<_, _>>()?;
+        let each = Self { text: text.clone(), name: name.into(), parts };
+        if each.len() > RUNS_MAX {
+            return Err(format!("a sweep can have at most {RUNS_MAX} runs"));
+        }
+        Ok(each)
     }
 }
 

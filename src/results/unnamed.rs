@@ -65,7 +65,9 @@ async fn describe(
     }
     let account = account_of(&job.id);
     let is_index_lost = account.is_none() && Submission::read(&job.id).is_some();
-    if is_index_lost && job.details.infers_results && Arrival::of(&job, None) == Arrival::Ended {
+    // The inferred results of a sweep lack what its runs write above their directory.
+    let infers_all = job.details.infers_results && job.details.sweep.is_none();
+    if is_index_lost && infers_all && Arrival::of(&job, None) == Arrival::Ended {
         let account = timeout(NAMED_WITHIN / 2, account_from_node(client, &job, Scope::Agreed));
         let account = account.await.unwrap_or_else(|_| Some(Account::of_all(Reason::Code)));
         return account?.kept_line(&job.id);
@@ -82,7 +84,7 @@ async fn describe(
         }
         Some(DeliveryState::Failed(why) | DeliveryState::Late(why)) => progress.message(why),
         // The state of such a job has named its lost files.
-        None if job.details.infers_results && job.results.is_some() => {
+        None if infers_all && job.results.is_some() => {
             return account.kept_line(&job.id);
         }
         None if account != Account::default()

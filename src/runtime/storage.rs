@@ -18,6 +18,7 @@ pub(super) mod needs;
 pub(super) mod output;
 pub(super) mod overwrites;
 pub(super) mod removal;
+pub(super) mod run_place;
 pub(super) mod shared_data;
 pub(super) mod shared_paths;
 pub(super) mod spare_copies;

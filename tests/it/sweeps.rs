@@ -9,7 +9,7 @@ use crate::support::{code, gpuvine, text};
 const TRAIN: &str = r#"
 mkdir -p runs
 echo "step 1 loss 9.5"
-echo "$1 $2" >> runs/log
+echo "$1 $2" >> runs/log && : > runs/new && rm runs/new || exit 4
 if [ "$2" = fail ] && [ "$(wc -l < runs/log)" = 1 ]; then echo "step 2 loss nan"; exit 3; fi
 echo "step 2 loss $1"
 "#;
@@ -75,6 +75,9 @@ async fn a_later_job_gets_only_the_results_of_a_sweep_that_it_names() {
     desk.prints(other, &["has:\n"]).await;
     let named = "gpuvine run --auto sh list.sh sweeps/train/lr=2/runs/log";
     desk.prints(named, &["has: ./sweeps/train/lr=2/runs/log\n"]).await;
+    let each = "gpuvine wait $(submit --auto --each v=1 sh list.sh sweeps/train/lr={v}/runs/log)";
+    desk.prints(&format!("{each}; gpuvine logs list.sh.0"), &["./sweeps/train/lr=1/runs/log"])
+        .await;
     let after = format!("gpuvine run --after $({sweep}) sh list.sh");
     desk.prints(&after, &["train-2/lr=1/runs/log", "train-2/lr=2/runs/log"]).await;
 
@@ -94,6 +97,49 @@ async fn a_value_stays_one_word_in_arguments_variables_and_results() {
     desk.prints(script, &["1 <a b> {index}\n1 <$(id)> {index}\n"]).await;
     // Other jobs keep their braces.
     desk.prints("gpuvine run echo {lr}", &["{lr}\n"]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn results_arrive_from_odd_folders_and_from_a_lost_run() {
+    let desk = desk().await;
+    let odd = "gpuvine wait $(submit --name odd --each m=org/a --each seed=0,1 --out 'out/{m}.pt' \
+               sh -c 'mkdir -p out/org; echo {seed} > out/{m}.pt; chmod 555 out/org')";
+    desk.prints(&format!("{odd}; cat sweeps/odd/*/out/org/a.pt"), &["\n0\n1\n"]).await;
+    let lost = "fails gpuvine wait $(submit --name lost --each x=7 \
+                sh -c 'echo {x} > model; touch -d -1hour model; echo saved; kill -9 $PPID')";
+    desk.prints(&format!("{lost}; cat sweeps/lost/x=7/model*"), &["\n7\n"]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_rerun_leaves_the_folder_of_a_later_sweep_alone() {
+    let desk = desk().await;
+    let script = "old=$(submit --name z --each a=1 sh -c 'echo old > m{a}'); gpuvine wait $old
+                  rm -r sweeps/z
+                  gpuvine wait $(submit --name z --each a=1 sh -c 'echo new > m{a}')
+                  gpuvine wait $(gpuvine rerun -q --all $old); cat sweeps/z/*/m1 sweeps/z-2/*/m1";
+    desk.prints(script, &["\nnew\nold\n"]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_file_above_the_directory_of_a_run_is_named() {
+    let desk = desk().await;
+    let script = "mkdir .git sub; : > .git/HEAD; cd sub; : > empty
+                  gpuvine wait $(submit --each a=1 sh -c 'echo 1 > ../model{a}; echo 2 > own')";
+    desk.prints(script, &["../model1"]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn metrics_with_alike_names_have_their_own_columns() {
+    let fit = r#"printf 'step,val_loss_step,val_loss_epoch\n1,0.9,\n2,%s,%s\n' "$1" "$2""#;
+    let desk = Desk::new(&[("fit.sh", &format!("{fit} > m$1.csv"))]).await;
+    desk.run("gpuvine run sh fit.sh 0.1 0.6; gpuvine run sh fit.sh 0.2 0.5").await;
+    let comparison = compare(&desk, "fit.sh").await;
+    assert_eq!(column(&comparison, "/values/val_loss_epoch"), json!([0.5, 0.6]));
+    assert_eq!(column(&comparison, "/values/val_loss_step"), json!([0.2, 0.1]));
     desk.mesh.stop().await.unwrap();
 }
 

@@ -14,7 +14,7 @@ use crate::model::id::split_element;
 use crate::model::order::Order as _;
 
 /// Most runs of one comparison.
-const RUNS_MAX: usize = 2_000;
+const COMPARED_MAX: usize = 2_000;
 
 /// Most jobs that a name means.
 const NAMED_MAX: usize = 200;
@@ -47,7 +47,7 @@ pub(super) async fn runs(
         }
         match &jobs[0] {
             (_, array) if array.array.is_some() => {
-                runs.extend(elements(array, &listed, client).await?)
+                runs.extend(elements(array, &listed, client).await?);
             }
             _ => {
                 jobs.retain(|(_, job)| job.array.is_none());
@@ -57,9 +57,9 @@ pub(super) async fn runs(
     }
     let mut seen = BTreeSet::new();
     runs.retain(|(_, id)| seen.insert(id.clone()));
-    if runs.len() > RUNS_MAX {
-        missing.push(format!("only the first {RUNS_MAX} runs are compared"));
-        runs.truncate(RUNS_MAX);
+    if runs.len() > COMPARED_MAX {
+        missing.push(format!("only the first {COMPARED_MAX} runs are compared"));
+        runs.truncate(COMPARED_MAX);
     }
     Ok((runs, missing))
 }
@@ -98,7 +98,7 @@ async fn elements(
         else {
             continue;
         };
-        for index in (0..).map_while(|position| indexes.get(position)).take(RUNS_MAX + 1) {
+        for index in (0..).map_while(|position| indexes.get(position)).take(COMPARED_MAX + 1) {
             elements.insert(index, (home.clone(), format!("{}.{index}", job.id)));
         }
     }

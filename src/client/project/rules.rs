@@ -32,6 +32,8 @@ pub(super) struct Rules {
     git: Option<Gitignore>,
     /// Git ignores the whole folder, so that its files are sent only if they are tracked.
     only_tracked: bool,
+    /// False for data.
+    follows_git: bool,
     tracked: Rc<Tracked>,
     above: Option<Rc<Self>>,
 }
@@ -61,7 +63,7 @@ impl Rules {
         let tracked = Rc::new(Tracked::of(root));
         let rules = |git, above| {
             let tracked = Rc::clone(&tracked);
-            Rc::new(Self { own: None, git, only_tracked: false, tracked, above })
+            Rc::new(Self { own: None, git, only_tracked: false, follows_git: true, tracked, above })
         };
         let exclude = GitFolders::of(root).and_then(|it| ignore_file::of_git(root, &it.exclude()));
         rules(exclude, Some(rules(global, None)))
@@ -70,7 +72,14 @@ impl Rules {
     /// The rules for data in this folder. Those of git do not matter.
     pub(super) fn of_data(root: &Path) -> Rc<Self> {
         let tracked = Rc::new(Tracked::of(root));
-        Rc::new(Self { own: None, git: None, only_tracked: false, tracked, above: None })
+        Rc::new(Self {
+            own: None,
+            git: None,
+            only_tracked: false,
+            follows_git: false,
+            tracked,
+            above: None,
+        })
     }
 
     /// Adds the rules in a folder.
@@ -100,7 +109,7 @@ impl Rules {
         only_tracked: bool,
     ) -> Rc<Self> {
         let (tracked, above) = (Rc::clone(&self.tracked), Some(Rc::clone(self)));
-        Rc::new(Self { own, git, only_tracked, tracked, above })
+        Rc::new(Self { own, git, only_tracked, follows_git: self.follows_git, tracked, above })
     }
 
     /// Whether one kind of rules ignores a path. `None` if no rule names the path.
@@ -142,7 +151,7 @@ impl Rules {
             _ if is_folder && is_environment(path) => {
                 return Decision::LeaveOut("virtual environment");
             }
-            _ if is_folder && is_of_sweep(path) && !self.tracked.has(path) => {
+            _ if is_folder && self.follows_git && is_of_sweep(path) && !self.tracked.has(path) => {
                 return Decision::LeaveOut(GIT);
             }
             _ if is_folder && is_state(path) => {

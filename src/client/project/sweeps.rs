@@ -7,21 +7,29 @@ use std::{fs, io};
 /// Has a folder for each sweep that was submitted in the directory above it.
 pub(crate) const SWEEPS: &str = "sweeps";
 
-/// The file that marks the folder of a sweep, and its text.
+/// The file that marks the folder of a sweep, and how its text begins.
 pub(in crate::client) const MARK: &str = ".gitignore";
-const MARK_TEXT: &str = "# The results of a sweep of gpuvine.\n*\n";
+const MARK_START: &str = "# The results of gpuvine's sweep ";
 
-pub(in crate::client) fn mark(folder: &Path) -> io::Result<()> {
-    fs::write(folder.join(MARK), MARK_TEXT)
+pub(in crate::client) fn mark(folder: &Path, sweep: u64) -> io::Result<()> {
+    fs::write(folder.join(MARK), format!("{MARK_START}{sweep}.\n*\n"))
+}
+
+pub(in crate::client) fn has_mark(folder: &Path, sweep: u64) -> bool {
+    mark_begins_with(folder, &format!("{MARK_START}{sweep}."))
 }
 
 pub(in crate::client) fn is_of_sweep(folder: &Path) -> bool {
     folder.parent().is_some_and(|parent| parent.ends_with(SWEEPS))
-        && fs::read(folder.join(MARK)).is_ok_and(|text| text.starts_with(MARK_TEXT.as_bytes()))
+        && mark_begins_with(folder, MARK_START)
 }
 
 /// Whether a folder is that of a sweep, or the one above it.
 pub(in crate::client) fn has_sweep(folder: &Path) -> bool {
     let inside = || fs::read_dir(folder).into_iter().flatten().flatten();
     is_of_sweep(folder) || folder.ends_with(SWEEPS) && inside().any(|it| is_of_sweep(&it.path()))
+}
+
+fn mark_begins_with(folder: &Path, start: &str) -> bool {
+    fs::read(folder.join(MARK)).is_ok_and(|text| text.starts_with(start.as_bytes()))
 }

@@ -7,7 +7,7 @@ use std::path::{Component, Path};
 
 use crate::client::Error;
 use crate::client::job::{Job, JobOptions};
-use crate::client::project::sweeps::{MARK, SWEEPS, is_of_sweep, mark};
+use crate::client::project::sweeps::{MARK, SWEEPS, has_mark, is_of_sweep, mark};
 use crate::model::array::{Array, Indexes};
 use crate::model::command_line::script_of;
 use crate::model::folder::PATTERNS_MAX;
@@ -48,12 +48,16 @@ pub(super) fn check(job: &mut Job) -> Result<(), Error> {
         return Ok(());
     }
     options.each.iter().try_for_each(|each| check_name(each, options))?;
-    if options.each.iter().map(|each| each.to_string().len()).sum::<usize>() > TEXT_MAX {
+
+    let new = Sweep { id: rand::random(), each: options.each.clone(), ..Sweep::default() };
+    let sweep = job.details.sweep.get_or_insert_with(|| new.into());
+    if sweep.is_too_long() {
         return Err(Error::usage(format!("--each: all values have more than {TEXT_MAX} bytes")));
     }
-
-    let new = || Box::new(Sweep { id: rand::random(), each: options.each.clone(), folder: None });
-    let runs = job.details.sweep.get_or_insert_with(new).runs();
+    let has_name = |text: &&str| sweep.each.iter().any(|each| each.is_used_in(text.as_bytes()));
+    let variables = options.env.iter().filter_map(|it| it.to_str()).filter(has_name);
+    sweep.variables = variables.filter_map(|it| Some(it.split_once('=')?.0.into())).collect();
+    let runs = sweep.runs();
     if runs > RUNS_MAX {
         let told = format!("--each: the values have more than {RUNS_MAX} combinations");
         return Err(Error::usage(told).hint("submit several smaller sweeps"));
@@ -116,9 +120,10 @@ pub(super) fn place_results(job: &mut Job) -> Result<(NewFolder, bool), Error> {
     }
 
     let mut new = NewFolder::default();
-    let folder = match sweep.folder.take() {
+    // The user may have removed the folder of a rerun, and another sweep may have its name.
+    let folder = match sweep.folder.take().filter(|folder| has_mark(folder.as_ref(), sweep.id)) {
         Some(of_rerun) => of_rerun,
-        None => free_folder(&name, (!options.is_explained).then_some(&mut new))?,
+        None => free_folder(&name, sweep.id, (!options.is_explained).then_some(&mut new))?,
     };
     let is_inferred = options.out.is_empty();
     let in_places = options.out.iter().flat_map(|out| paths_of(out, sweep, 0));
@@ -142,7 +147,7 @@ fn is_outside(path: &str) -> bool {
     path.starts_with('~') || names.any(|it| !matches!(it, Component::Normal(_) | Component::CurDir))
 }
 
-/// What an `--out` with names in braces means for all runs: at most `most` paths, or one pattern.
+/// What an `--out` with names in braces means for all runs: at most `most` paths, or patterns.
 fn paths_of(out: &str, sweep: &Sweep, most: usize) -> BTreeSet<String> {
     let with = |values: Vec<(&str, String)>| {
         String::from_utf8_lossy(&replace_names(out.as_bytes(), &values)).into_owned()
@@ -155,14 +160,20 @@ fn paths_of(out: &str, sweep: &Sweep, most: usize) -> BTreeSet<String> {
     if paths.len() <= most {
         return paths;
     }
-    [with(sweep.each.iter().map(|each| (each.name(), "*".into())).collect())].into()
+    // A wildcard matches no slash.
+    let wildcards = |value: String| vec!["*"; value.split('/').count()].join("/");
+    let for_any_run = |index| {
+        with(sweep.values(index).into_iter().map(|(name, it)| (name, wildcards(it))).collect())
+    };
+    (0..sweep.runs()).map(for_any_run).collect()
 }
 
 /// The name of the job, or else that of its script or its program.
 fn folder_name(Job { options, typed, .. }: &Job) -> String {
     let command = if typed.is_empty() { &options.command } else { typed };
     let words: Vec<_> = command.iter().map(|word| word.to_string_lossy().into_owned()).collect();
-    let file = Path::new(script_of(&words).or(words.first().map(String::as_str)).unwrap_or(""));
+    let file =
+        Path::new(script_of(&words).or_else(|| words.first().map(String::as_str)).unwrap_or(""));
     let stem = file.file_stem().unwrap_or_default().to_string_lossy();
     let name = options.name.as_deref().unwrap_or(&stem).trim_start_matches(['.', '-']);
     let is_plain = |letter: char| letter.is_alphanumeric() || "-._".contains(letter);
@@ -173,7 +184,7 @@ fn folder_name(Job { options, typed, .. }: &Job) -> String {
 }
 
 /// A folder that no other sweep has. With `new` it is created, and git ignores it.
-fn free_folder(name: &str, new: Option<&mut NewFolder>) -> Result<String, Error> {
+fn free_folder(name: &str, sweep: u64, new: Option<&mut NewFolder>) -> Result<String, Error> {
     let mut paths = (1..).map(|number: u32| match number {
         1 => format!("{SWEEPS}/{name}"),
         _ => format!("{SWEEPS}/{name}-{number}"),
@@ -193,7 +204,7 @@ fn free_folder(name: &str, new: Option<&mut NewFolder>) -> Result<String, Error>
             created => created.map_err(cannot)?,
         }
         *new.0.get_mut() = Some(std::path::absolute(&path)?);
-        mark(path.as_ref()).map_err(cannot)?;
+        mark(path.as_ref(), sweep).map_err(cannot)?;
         return Ok(path);
     }
 }

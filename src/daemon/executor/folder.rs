@@ -386,7 +386,8 @@ mod tests {
             bytes_max: u64::MAX,
         };
         let lane = Lane::new(1);
-        let lanes = FolderLanes { files: lane.clone(), collecting: lane.clone() };
+        let lanes =
+            FolderLanes { files: lane.clone(), collecting: lane.clone(), metrics: lane.clone() };
         let (near, far) = pipe();
         let (near, mut far) = (split_stream(near), split_stream(far));
         // The connection still takes what is sent, as that to another node may.

@@ -2,7 +2,9 @@
 //! only when somebody asks.
 
 use std::collections::VecDeque;
-use std::io::{self, Read as _};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -50,14 +52,17 @@ pub(crate) struct MetricsRequest {
 
 pub(crate) type MetricsAnswer = Result<Vec<Series>, String>;
 
-/// The long outputs that were read last, so that a further request reads only what is new.
+/// The long outputs and event files that were read last. A further request reads only what is new.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReadOutputs(Arc<Mutex<VecDeque<ReadOutput>>>);
 
+/// The task with the name of an output and the offset at which its reader has begun, or with the
+/// path and the inode of a file.
+type Key = (TaskId, Vec<u8>, u64);
+
 #[derive(Debug)]
 struct ReadOutput {
-    /// The task, the output, and the offset at which the reader has begun.
-    key: (TaskId, Output, u64),
+    key: Key,
     offset: u64,
     reader: Reader,
 }
@@ -67,7 +72,7 @@ impl Executor {
         &self,
         caller: &Caller,
         request: MetricsRequest,
-        (_, writer): &mut Ends,
+        (reader, writer): &mut Ends,
     ) -> Served {
         writer.message(&()).await?;
         let MetricsRequest { task, secret, index, .. } = request;
@@ -94,16 +99,20 @@ impl Executor {
         let read = move || {
             let mut found = Collection::of_task();
             if let Some(folder) = &folder {
-                read_files(folder, has_ended, &mut found);
+                known.read_files((task, folder), has_ended, &mut found);
             }
             for output in Output::ALL {
-                let key = (task, output, from.get(output));
-                found.extend(known.read(key, to.get(output), &mut outputs)?.series(has_ended));
+                let range = from.get(output)..to.get(output);
+                found.extend(known.read((task, output), range, &mut outputs)?.series(has_ended));
             }
             Ok(found.into_series())
         };
         let lanes = self.launcher.job_files.folders.of(caller.node, &local.owner);
-        let answer: MetricsAnswer = lanes.files.run(read).await.map_err(|error| error.to_string());
+        let answer: MetricsAnswer = tokio::select! {
+            found = lanes.metrics.run(read) => found.map_err(|error| error.to_string()),
+            // The home sends nothing more, and closes the stream if its client has left.
+            _ = reader.message::<()>() => return Ok(()),
+        };
         writer.message(&answer).await
     }
 }
@@ -120,17 +129,16 @@ fn part_of(request: &MetricsRequest, elements: &[ElementEnd]) -> (Offsets, Optio
 }
 
 impl ReadOutputs {
-    /// A reader that has taken an output up to this offset. Blocks.
+    /// A reader that has taken this part of an output. Blocks.
     fn read(
         &self,
-        key: (TaskId, Output, u64),
-        to: u64,
+        (task, output): (TaskId, Output),
+        Range { start: from, end: to }: Range<u64>,
         outputs: &mut TaskOutputs,
     ) -> io::Result<Reader> {
-        let (_, output, from) = key;
-        let new =
-            || ReadOutput { key, offset: from, reader: Reader::new(Format::Output, output.name()) };
-        let mut read = self.take(key).unwrap_or_else(new);
+        let key = (task, output.name().into(), from);
+        let reader = Reader::new(Format::Output, output.name());
+        let mut read = self.take(&key).unwrap_or(ReadOutput { key, offset: from, reader });
         let mut buffer = vec![0; BUFFER];
         while read.offset < to {
             match outputs.read(output, read.offset, to, &mut buffer)? {
@@ -152,9 +160,44 @@ impl ReadOutputs {
         Ok(reader)
     }
 
-    fn take(&self, key: (TaskId, Output, u64)) -> Option<ReadOutput> {
+    /// Reads the latest files that may have metrics, the oldest of them first. Blocks.
+    fn read_files(
+        &self,
+        (task, folder): (TaskId, &WorkFolder),
+        has_ended: bool,
+        found: &mut Collection,
+    ) {
+        let mut files = written_files(folder);
+        files.sort_unstable();
+        let mut buffer = vec![0; BUFFER];
+        for (_, path, format) in &files[files.len().saturating_sub(FILES_MAX)..] {
+            let owner = folder.owner.map(|(user, _)| user);
+            let Ok((file, about)) = open_file_below(&folder.top.folder, path, owner) else {
+                continue;
+            };
+            let shown = path.strip_prefix(&folder.start[..]).and_then(|it| it.strip_prefix(b"/"));
+            let reader = Reader::new(*format, &String::from_utf8_lossy(shown.unwrap_or(path)));
+            let key = (task, path.clone(), about.st_ino);
+            let mut read = self.take(&key).unwrap_or(ReadOutput { key, offset: 0, reader });
+            while read.offset < FILE_MAX
+                && !read.reader.has_given_up()
+                && let Ok(length @ 1..) = file.read_at(&mut buffer, read.offset)
+            {
+                read.reader.read(&buffer[..length]);
+                read.offset += length as u64;
+            }
+
+            found.extend(read.reader.clone().series(has_ended && read.offset < FILE_MAX));
+            // Programs write the other kinds of files again from their beginning.
+            if *format == Format::TensorBoard && read.offset >= REMEMBERED_FROM {
+                self.remember(read);
+            }
+        }
+    }
+
+    fn take(&self, key: &Key) -> Option<ReadOutput> {
         let mut all = self.0.lock();
-        let at = all.iter().position(|read| read.key == key)?;
+        let at = all.iter().position(|read| read.key == *key)?;
         all.remove(at)
     }
 
@@ -166,26 +209,6 @@ impl ReadOutputs {
             bytes += read.reader.memory();
             bytes <= REMEMBERED_MAX
         });
-    }
-}
-
-/// Reads the latest files that may have metrics, the oldest of them first. Blocks.
-fn read_files(folder: &WorkFolder, has_ended: bool, found: &mut Collection) {
-    let mut files = written_files(folder);
-    files.sort_unstable();
-    let mut buffer = vec![0; BUFFER];
-    for (_, path, format) in &files[files.len().saturating_sub(FILES_MAX)..] {
-        let owner = folder.owner.map(|(user, _)| user);
-        let Ok((file, _)) = open_file_below(&folder.top.folder, path, owner) else { continue };
-        let shown = path.strip_prefix(folder.start.as_slice()).and_then(|it| it.strip_prefix(b"/"));
-        let mut reader = Reader::new(*format, &String::from_utf8_lossy(shown.unwrap_or(path)));
-        let mut file = file.take(FILE_MAX);
-        while !reader.has_given_up()
-            && let Ok(length @ 1..) = file.read(&mut buffer)
-        {
-            reader.read(&buffer[..length]);
-        }
-        found.extend(reader.series(has_ended && file.limit() > 0));
     }
 }
 

@@ -85,7 +85,7 @@ mod tests {
 
     fn sweep(all: &[&str]) -> Sweep {
         let each = all.iter().map(|text| text.parse().unwrap()).collect();
-        Sweep { id: 0, each, folder: Some("sweeps/train".into()) }
+        Sweep { each, folder: Some("sweeps/train".into()), ..Sweep::default() }
     }
 
     fn values(text: &str) -> Vec<String> {

@@ -24,6 +24,7 @@ use crate::model::time::Duration;
 use crate::runtime::os::processes::running;
 use crate::runtime::protocol::{ToDaemon, next};
 use crate::runtime::storage::output::written;
+use crate::runtime::storage::run_place;
 use crate::runtime::storage::task_files::TaskFiles;
 use crate::runtime::storage::task_folders::tasks;
 use crate::runtime::storage::task_state::{
@@ -173,6 +174,7 @@ fn inspect(task: TaskId, folder: &Path) -> io::Result<Option<Recovered>> {
     let recorded = || load::<Ending>(&folder.join(OUTCOME)).ok();
     if boot != clock::boot() {
         let outcome = Outcome::Lost { why: "its machine was restarted".into() };
+        run_place::gather_after_loss(folder);
         return found(
             recorded().or_else(|| Some(Ending { outcome, totals: written(folder), at: None })),
         );

@@ -25,6 +25,7 @@ use crate::runtime::os::descriptors;
 use crate::runtime::os::processes::{MARK, Trail, marked, signal, stuck};
 use crate::runtime::protocol::{STDIN_MAX, ToDaemon, ToSupervisor, frame, take};
 use crate::runtime::storage::output::written;
+use crate::runtime::storage::run_place;
 use crate::runtime::storage::task_state::{Ending, OUTCOME, is_supervised, load, save, trail};
 use crate::runtime::storage::unsaved::Unsaved;
 use crate::spawn;
@@ -446,8 +447,11 @@ impl Events {
         }
         let outcome = Outcome::Lost { why: "its supervisor process was killed".into() };
         let (folder, kept) = (self.folder.clone(), self.folder.join(OUTCOME));
-        let totals = spawn::blocking(move || written(&folder)).await;
-        let totals = totals.unwrap_or_default();
+        let totals = spawn::blocking(move || {
+            run_place::gather_after_loss(&folder);
+            written(&folder)
+        });
+        let totals = totals.await.unwrap_or_default();
         let ending = Ending { outcome, totals, at: Some(clock::wall()) };
         // Saves this work at the next start. Not possible if the disk is full or dead.
         let copy = ending.clone();

@@ -82,7 +82,6 @@ impl SupervisorContext {
         let begun = take_task(Path::new("."))?;
         append_trail(&begun, &self.trail)?;
         reserve(Path::new("."), start.batch.as_ref().map_or(0, |batch| batch.count))?;
-        super::sweep::begin(start)?;
         if let Some(hosts) = &start.host_file {
             let file = Path::new(WORK).join(HOST_FILE);
             std::fs::write(&file, hosts)?;
@@ -96,6 +95,7 @@ impl SupervisorContext {
                 std::fs::set_permissions(".", Permissions::from_mode(0o711))?;
             }
         }
+        super::sweep::begin(start)?;
         let mut locks = vec![begun];
         for kept in start.cache.iter().chain(&start.home) {
             let kept = File::open(OsStr::from_bytes(kept))?;

@@ -4,11 +4,12 @@ use std::io;
 use std::path::Path;
 
 use super::control::Control;
-use super::{Supervisor, flush, leftovers, sweep};
+use super::{Supervisor, flush, leftovers};
 use crate::clock;
 use crate::model::task::Outcome;
 use crate::runtime::protocol::ToDaemon;
 use crate::runtime::storage::deletions::Deletions;
+use crate::runtime::storage::run_place;
 use crate::runtime::storage::task_state::{Ending, OUTCOME, SAVED, save};
 use crate::runtime::{WorkFolder, WrittenFiles};
 
@@ -44,7 +45,7 @@ impl Supervisor<'_> {
         for output in &mut self.outputs {
             output.read_rest();
         }
-        if let Err(error) = sweep::end(self.start) {
+        if let Err(error) = run_place::gather(".".as_ref()) {
             outcome =
                 outcome.failed_instead(&format!("cannot keep the results of its run: {error}"));
         }

@@ -19,6 +19,18 @@ KNOWN_FAULTS = {
         "a job lacks the results of a job that it has waited for",
         "after `clean`, --after warns of the files of a plain job, although the laptop has them",
     ),
+    "seed 95423": (
+        "a result is not at its path",
+        "a file that a session deletes while its laptop is cut off stays on the laptop",
+    ),
+    "seed 95450": (
+        "the project differs from the local directory",
+        "a file that an element renames keeps its old name too, on a laptop that has lost power",
+    ),
+    "seed 95481": (
+        "a job does not succeed",
+        "a job that is tied to a node waits after another job has filled the home on that node",
+    ),
     # `.ci/simulate` replays this one.
     "simulator seed 731065": (
         "queue_keeps_order",

@@ -51,7 +51,7 @@ def test_a_running_job_is_followed_by_its_user_alone_and_markup_stays_text(share
                  until [ -e go ]; do sleep 0.1; done; echo 3,0.125 >> log.csv; exec sleep 600"""
     job = submit(shared, "desk", script, "sh", "train.sh")
     open_job(page, shared.web("desk"), job)
-    expect(page.get_by_role("heading", name="sh train.sh")).to_be_visible()
+    expect(page.get_by_role("heading", name="train.sh")).to_be_visible()
     metrics = page.get_by_role("region", name="Metrics")
     expect(metrics.get_by_role("heading", name=MARKUP)).to_be_visible()
     expect(metrics).to_contain_text("from log.csv")

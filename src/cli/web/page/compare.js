@@ -140,7 +140,10 @@ function columns(comparison, metric, ids) {
   const name = (/** @type {Run} */ { id, run }) => {
     const [job, index] = id.split(".");
     const href = jobAddress(job) + (index ? `?task=${index}` : "");
-    return [h("a", { href }, run), id === comparison.best && [" ", h("span.pill.good", {}, "best")]];
+    return [
+      h("a", { href }, run),
+      id === comparison.best && [" ", h("span.pill.good", {}, "best")],
+    ];
   };
   /** @type {(name: string) => Column<Run>} */
   const argument = (name) => [name, "", (run) => run.arguments[name]];
@@ -162,6 +165,6 @@ function columns(comparison, metric, ids) {
       "optional number",
       (run) => run.position !== null && shortPosition(run.position),
     ],
-    ["State", "", (run) => statePill(run.state)],
+    ["State", "optional", (run) => statePill(run.state)],
   ];
 }

@@ -28,7 +28,8 @@ export function shortValue(value) {
 export const shortPosition = (position) => String(Number(position.toFixed(2)));
 
 /** @param {number | null} value */
-export const valueCell = (value) => h("span", { class: value === null && "nan" }, shortValue(value));
+export const valueCell = (value) =>
+  h("span", { class: value === null && "nan" }, shortValue(value));
 
 /**
  * @param {string} job

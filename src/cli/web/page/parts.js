@@ -52,8 +52,10 @@ export const user = (name) => h("span.user", { class: userClass(name) }, name);
 
 /** @param {Job} job Its name or, if its user gave it none, its command. */
 export function nameOf({ id, name, command }) {
-  const program = command?.split(" ")[0].split("/").at(-1);
-  return (program === name && command) || name || id;
+  const [program, ...words] = command?.split(" ") ?? [];
+  if (program?.split("/").at(-1) !== name) return name || id;
+  // A script says more than its interpreter.
+  return (/\.(py|sh)$/.test(words[0]) ? words : [name, ...words]).join(" ");
 }
 
 /** @param {{ state: string }} job */
