@@ -72,7 +72,7 @@ export function comparisonCard(signal, jobs, isWanted) {
   return () => {
     const { value: comparison, error } = loaded;
     if (!comparison) return isWanted && (problem(error) ?? h("p.empty", {}, "Loading…"));
-    if (!isWanted && comparison.metrics.length === 0) return false;
+    if (!isWanted && comparison.metrics.length === 0) return undefined;
     const [metric, ids] = [comparison.sorted_by ?? comparison.metrics[0], chosenRuns(comparison)];
     const lines = ids.flatMap((id, colour) => {
       const run = comparison.runs.find((run) => run.id === id);

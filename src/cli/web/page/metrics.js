@@ -96,7 +96,7 @@ export function metricsCard(signal, latest) {
   const charts = new Map();
 
   return () => {
-    if (!loaded.value) return false;
+    if (!loaded.value) return undefined;
     const { curves, missing, Plot } = loaded.value;
     const figures = curves
       .filter((curve) => curve.points.length > 1)
