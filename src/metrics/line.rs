@@ -112,8 +112,8 @@ impl<'a> Line<'a> {
             Meaning::Metric | Meaning::LearningRate | Meaning::Unknown
                 if number.total.is_none() || meaning == Meaning::Metric =>
             {
-                let split = self.split.filter(|_| meaning != Meaning::LearningRate);
-                let split = split.filter(|_| split_in(word).is_none());
+                let takes_split = meaning != Meaning::LearningRate && split_in(word).is_none();
+                let split = if takes_split { self.split } else { None };
                 let average = in_parentheses(end);
                 let name = word;
                 self.values.push(Value {

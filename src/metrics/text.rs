@@ -61,7 +61,8 @@ impl Text {
 
         let shape = Shape::of(&line);
         let is_batch_of_evaluation = self.is_batch_of_evaluation(&line);
-        let inherited = self.evaluation.take().filter(|_| !has_position);
+        let evaluation = self.evaluation.take();
+        let inherited = if has_position { None } else { evaluation };
         if is_batch_of_evaluation {
             self.evaluation = line.split;
         }
@@ -99,7 +100,8 @@ impl Text {
         let step = line.step.or_else(|| line.bar.map(|(done, _)| done));
         let epoch = self.epoch.or_else(|| (self.passes > 0).then(|| self.passes.into()));
         let part = line.bar.map(|(done, all)| done / all);
-        self.step = step.filter(|_| part.is_none() || epoch.is_none());
+        let counts_each_epoch = part.is_some() && epoch.is_some();
+        self.step = if counts_each_epoch { None } else { step };
         Point { epoch, step, part, ..Point::default() }
     }
 }

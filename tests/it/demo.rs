@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::process::Command;
 
-use crate::support::{call, code, mesh, program, text};
+use crate::support::{call, code, mesh, on_all_nodes, program, skipped, text};
 
 /// The home directory and the temporary directory of the demo's user.
 fn place() -> tempfile::TempDir {
@@ -53,6 +53,22 @@ async fn the_tour_works_beside_a_real_mesh() {
     assert_nothing_is_left(place.path());
     assert_eq!(real.nodes[0].output(&["jobs", "--json"]).await.unwrap().trim(), "[]");
     real.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn the_sweep_of_the_readme_has_the_winner_that_it_shows() {
+    if !on_all_nodes("python3") {
+        return skipped("the sweep of the README: it needs python3");
+    }
+    let place = place();
+    let script = "cd examples/finetune; cd ../sweep
+                  gpuvine run --each lr=0.01,0.1,1,10 python3 train.py --lr {lr}
+                  gpuvine wait train.py; gpuvine compare train.py
+                  until gpuvine gpus | grep -q '[789][0-9]% *leased'; do :; done";
+    let output = call(&mut demo(place.path(), script), b"").await.unwrap();
+    let told = text(&output.stderr);
+    let verdict = told.lines().find(|line| line.contains("the best run is")).expect(&told);
+    assert!(crate::manual::read("README.md").contains(verdict), "{verdict}");
 }
 
 #[deadline::test]

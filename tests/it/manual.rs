@@ -10,7 +10,7 @@ use crate::support::host::Host;
 
 /// The commands without a machine in their prompt. They need a compiler or a package index, so
 /// other tests run them.
-const ELSEWHERE: [&str; 9] = [
+const ELSEWHERE: [&str; 12] = [
     // tests/packages/run
     "packaging/build --native",
     "uv tool install dist/gpuvine-*_x86_64.whl",
@@ -19,6 +19,9 @@ const ELSEWHERE: [&str; 9] = [
     "cargo run -p testnet -- demo",
     // tests/it/demo.rs
     "gpuvine demo",
+    "cd ../sweep",
+    "gpuvine run --each lr=0.01,0.1,1,10 python3 train.py --lr {lr}",
+    "gpuvine compare train.py",
     // .ci/run
     "cargo test --workspace",
     // tests/e2e/real/test_trainer.py

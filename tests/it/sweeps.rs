@@ -1,7 +1,9 @@
 //! `--each`, the metrics of jobs, and `gpuvine compare`.
 
+use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 
+use crate::supervisor::supervisor_of;
 use crate::support::desk::Desk;
 use crate::support::{code, gpuvine, text};
 
@@ -106,9 +108,14 @@ async fn results_arrive_from_odd_folders_and_from_a_lost_run() {
     let odd = "gpuvine wait $(submit --name odd --each m=org/a --each seed=0,1 --out 'out/{m}.pt' \
                sh -c 'mkdir -p out/org; echo {seed} > out/{m}.pt; chmod 555 out/org')";
     desk.prints(&format!("{odd}; cat sweeps/odd/*/out/org/a.pt"), &["\n0\n1\n"]).await;
-    let lost = "fails gpuvine wait $(submit --name lost --each x=7 \
-                sh -c 'echo {x} > model; touch -d -1hour model; echo saved; kill -9 $PPID')";
-    desk.prints(&format!("{lost}; cat sweeps/lost/x=7/model*"), &["\n7\n"]).await;
+
+    let train = "echo {x} > model; echo saved; exec sleep 600";
+    desk.run(&format!("submit --name lost --each x=7 sh -c '{train}'")).await;
+    desk.run("until gpuvine logs lost.0 | grep -q saved; do :; done").await;
+    kill_process(supervisor_of(&desk.mesh.nodes[0]), Signal::KILL).unwrap();
+    // The file may be incomplete, so it is only named.
+    let script = "fails gpuvine wait lost; gpuvine cp lost.0:sweeps/lost/x=7/model -";
+    desk.prints(script, &["not copied: sweeps/lost/x=7/model", "\n7\n"]).await;
     desk.mesh.stop().await.unwrap();
 }
 

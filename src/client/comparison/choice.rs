@@ -32,11 +32,7 @@ pub(super) async fn runs(
     if named.is_empty() {
         let none = || Code::NoSuchJob.error("you have no jobs yet");
         let (_, latest) = client.find(&listed.first().ok_or_else(none)?.id).await?;
-        let words =
-            latest.command_line.as_ref().map(CommandLine::command_words).unwrap_or_default();
-        let is_unnamed =
-            words.first().and_then(|program| program.rsplit('/').next()) == Some(&latest.name);
-        named.push(script_of(words).filter(|_| is_unnamed).unwrap_or(&latest.name).to_owned());
+        named.push(usual_name(&latest).to_owned());
     }
 
     let mut runs = Vec::new();
@@ -64,18 +60,29 @@ pub(super) async fn runs(
     Ok((runs, missing))
 }
 
+/// The name that a user has given to a job, or else its script.
+fn usual_name(job: &JobView) -> &str {
+    let words = job.command_line.as_ref().map(CommandLine::command_words).unwrap_or_default();
+    let program = words.first().and_then(|program| program.rsplit('/').next());
+    match script_of(words) {
+        Some(script) if program == Some(&job.name) => script,
+        _ => &job.name,
+    }
+}
+
+/// Whether a job of a list may run a script. A list has only the start of each command.
+fn may_run(job: &JobView, script: &str) -> bool {
+    let command = job.command.as_deref().unwrap_or_default();
+    script.contains('.') && (command.contains(script) || command.ends_with('…'))
+}
+
 /// The latest jobs with this name or script, the latest first.
 async fn with_name(
     name: &str,
     listed: &[JobView],
     client: &Client,
 ) -> Result<Vec<(Client, JobView)>, Error> {
-    // A list has only the start of each command.
-    let may_have_script = |job: &JobView| {
-        let command = job.command.as_deref().filter(|_| name.contains('.'));
-        command.is_some_and(|command| command.contains(name) || command.ends_with('…'))
-    };
-    let candidates = listed.iter().filter(|job| job.name == name || may_have_script(job));
+    let candidates = listed.iter().filter(|job| job.name == name || may_run(job, name));
     let found = stream::iter(candidates.take(NAMED_MAX)).map(|job| client.find(&job.id));
     let mut jobs: Vec<_> = found.buffered(AT_ONCE).try_collect().await?;
     jobs.retain(|(_, job)| job.name == name || job.runs_script(name));

@@ -1,6 +1,7 @@
 //! Makes an array of a job with `--each`, and chooses where the results of its runs go.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Component, Path};
@@ -54,9 +55,7 @@ pub(super) fn check(job: &mut Job) -> Result<(), Error> {
     if sweep.is_too_long() {
         return Err(Error::usage(format!("--each: all values have more than {TEXT_MAX} bytes")));
     }
-    let has_name = |text: &&str| sweep.each.iter().any(|each| each.is_used_in(text.as_bytes()));
-    let variables = options.env.iter().filter_map(|it| it.to_str()).filter(has_name);
-    sweep.variables = variables.filter_map(|it| Some(it.split_once('=')?.0.into())).collect();
+    sweep.variables = variables_with_names(&options.env, &sweep.each);
     let runs = sweep.runs();
     if runs > RUNS_MAX {
         let told = format!("--each: the values have more than {RUNS_MAX} combinations");
@@ -69,6 +68,17 @@ pub(super) fn check(job: &mut Job) -> Result<(), Error> {
         return Err(Error::usage(told));
     }
     Ok(())
+}
+
+/// The variables of `-e` whose values have one of these names in braces.
+fn variables_with_names(env: &[OsString], names: &[Each]) -> Vec<String> {
+    let mut variables = Vec::new();
+    for (variable, value) in env.iter().filter_map(|word| word.to_str()?.split_once('=')) {
+        if names.iter().any(|each| each.is_used_in(value.as_bytes())) {
+            variables.push(variable.to_owned());
+        }
+    }
+    variables
 }
 
 fn check_name(each: &Each, options: &JobOptions) -> Result<(), Error> {
@@ -149,23 +159,24 @@ fn is_outside(path: &str) -> bool {
 
 /// What an `--out` with names in braces means for all runs: at most `most` paths, or patterns.
 fn paths_of(out: &str, sweep: &Sweep, most: usize) -> BTreeSet<String> {
-    let with = |values: Vec<(&str, String)>| {
-        String::from_utf8_lossy(&replace_names(out.as_bytes(), &values)).into_owned()
-    };
-    let of_run = |index| {
+    let paths = with_values(out, sweep, escape_glob);
+    if paths.len() <= most { paths } else { with_values(out, sweep, wildcards_for) }
+}
+
+/// A text for each run, with its values spelled in this way.
+fn with_values(text: &str, sweep: &Sweep, spell: fn(&str) -> String) -> BTreeSet<String> {
+    let mut texts = BTreeSet::new();
+    for index in 0..sweep.runs() {
         let values = sweep.values(index).into_iter();
-        with(values.map(|(name, value)| (name, escape_glob(&value))).collect())
-    };
-    let paths: BTreeSet<String> = (0..sweep.runs()).map(of_run).collect();
-    if paths.len() <= most {
-        return paths;
+        let values: Vec<_> = values.map(|(name, value)| (name, spell(&value))).collect();
+        texts.insert(String::from_utf8_lossy(&replace_names(text.as_bytes(), &values)).into());
     }
-    // A wildcard matches no slash.
-    let wildcards = |value: String| vec!["*"; value.split('/').count()].join("/");
-    let for_any_run = |index| {
-        with(sweep.values(index).into_iter().map(|(name, it)| (name, wildcards(it))).collect())
-    };
-    (0..sweep.runs()).map(for_any_run).collect()
+    texts
+}
+
+/// A wildcard matches no slash, so each part of a value needs its own.
+fn wildcards_for(value: &str) -> String {
+    vec!["*"; value.split('/').count()].join("/")
 }
 
 /// The name of the job, or else that of its script or its program.

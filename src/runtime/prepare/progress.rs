@@ -21,11 +21,13 @@ const LATER_PAUSE: u64 = 30;
 /// is. The step downloads into `cache`, if it has one.
 pub(super) fn telling<T>(what: String, cache: Option<&Path>, step: impl FnOnce() -> T) -> T {
     let (done, is_done) = sync_channel::<()>(0);
-    // Only a process with one thread can enter a container, so the thread has to end.
     std::thread::scope(|scope| {
-        scope.spawn(move || talk(&what, cache, &is_done));
+        let talking = scope.spawn(move || talk(&what, cache, &is_done));
         let result = step();
         drop(done);
+        // Only a process with one thread can enter a container. A scope alone does not wait for the
+        // exit of its threads.
+        let _ = talking.join();
         result
     })
 }

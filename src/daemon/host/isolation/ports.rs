@@ -36,6 +36,10 @@ const TRY_AGAIN: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_m
 /// A handshake on loopback takes microseconds, and a client repeats its SYN after one second.
 const REMEMBERED: &str = "flags dynamic, timeout; timeout 2s; size 262144";
 
+/// A client hears of a refusal when it repeats its SYN. If it misses one refusal, its next pauses
+/// are two and four seconds long.
+const REFUSED: &str = "flags dynamic, timeout; timeout 5s; size 262144";
+
 /// Installs the table, which stays until all writers of the pipe `needed` have ended.
 ///
 /// # Errors
@@ -152,7 +156,7 @@ fn table(name: &str) -> String {
             table,
             "set opening_{ip} {{ type {key}; {REMEMBERED}; }}; \
              set opener_{ip} {{ type {key} . uid; {REMEMBERED}; }}; \
-             set refused_{ip} {{ type {key}; {REMEMBERED}; }}; \
+             set refused_{ip} {{ type {key}; {REFUSED}; }}; \
              chain connect_{ip} {{ \
                  {out} @opening_{ip} {out} . meta skuid != @opener_{ip} drop; \
                  {out} @refused_{ip} reject with tcp reset; \
