@@ -44,6 +44,7 @@ enum Part {
     Range(i64, u32),
 }
 
+#[cfg(feature = "daemon")]
 impl Sweep {
     pub(crate) fn is_too_long(&self) -> bool {
         self.each.iter().map(|each| each.text.len()).sum::<usize>() > TEXT_MAX

@@ -98,7 +98,6 @@ pub(crate) fn name_order(name: &str) -> (String, usize, String) {
 }
 
 /// Whether a shell takes this for the name of a variable.
-#[cfg(feature = "daemon")]
 pub(crate) fn is_variable_name(name: &str) -> bool {
     name.starts_with(|first: char| !first.is_ascii_digit())
         && name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_')

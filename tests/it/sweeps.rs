@@ -109,12 +109,12 @@ async fn results_arrive_from_odd_folders_and_from_a_lost_run() {
                sh -c 'mkdir -p out/org; echo {seed} > out/{m}.pt; chmod 555 out/org')";
     desk.prints(&format!("{odd}; cat sweeps/odd/*/out/org/a.pt"), &["\n0\n1\n"]).await;
 
-    let train = "echo {x} > model; echo saved; exec sleep 600";
+    let train = "echo {x} | tee old > model; touch -d -1hour old; echo saved; exec sleep 600";
     desk.run(&format!("submit --name lost --each x=7 sh -c '{train}'")).await;
     desk.run("until gpuvine logs lost.0 | grep -q saved; do :; done").await;
     kill_process(supervisor_of(&desk.mesh.nodes[0]), Signal::KILL).unwrap();
-    // The file may be incomplete, so it is only named.
-    let script = "fails gpuvine wait lost; gpuvine cp lost.0:sweeps/lost/x=7/model -";
+    // The latest file may be incomplete, so it is only named.
+    let script = "fails gpuvine wait lost; cat sweeps/lost/x=7/old";
     desk.prints(script, &["not copied: sweeps/lost/x=7/model", "\n7\n"]).await;
     desk.mesh.stop().await.unwrap();
 }

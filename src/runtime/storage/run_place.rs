@@ -22,8 +22,8 @@ use crate::model::files::{is_in_or_at, join, split};
 use crate::model::text::printable_bytes;
 use crate::runtime::{Change, WorkFolder, modified};
 
-/// The index and the place of a run, in its task's folder. It exists until the results have moved.
-const RECORD: &str = "place";
+/// The index and the place of a run, in its task's folder. A lost run keeps this file.
+pub(super) const RECORD: &str = "place";
 
 /// Moves the files of an earlier run out of its place. Returns what its user should know. Blocks.
 pub(crate) fn spread(task: &Path, index: u32, place: &str) -> io::Result<Option<String>> {
@@ -50,7 +50,7 @@ pub(crate) fn spread(task: &Path, index: u32, place: &str) -> io::Result<Option<
 }
 
 /// Moves the results of a task to its place, if it is a run. It must have no processes. Blocks.
-pub(crate) fn gather(task: &Path) -> io::Result<()> {
+pub(crate) fn gather(task: &Path, is_lost: bool) -> io::Result<()> {
     let Some((work, place)) = open(task)? else { return Ok(()) };
     let is_result = |visited: &Visited, _: &[u8]| {
         let found = visited.stat()?;
@@ -62,12 +62,12 @@ pub(crate) fn gather(task: &Path) -> io::Result<()> {
         })
     };
     move_files(&work, (&work.start, &place), is_result)?;
-    std::fs::remove_file(task.join(RECORD))
+    if is_lost { Ok(()) } else { std::fs::remove_file(task.join(RECORD)) }
 }
 
 /// The same for a task whose supervisor has not seen its end.
 pub(crate) fn gather_after_loss(task: &Path) {
-    if let Err(error) = gather(task) {
+    if let Err(error) = gather(task, true) {
         tracing::warn!(task = %task.display(), %error, "cannot move the results of a lost run");
     }
 }

@@ -90,6 +90,11 @@ impl WorkFolder {
         self.path.join(super::task_state::MOVED).exists()
     }
 
+    /// Whether the task is a lost run of a sweep, whose files were moved after its end.
+    pub(crate) fn is_lost_run(&self) -> bool {
+        self.path.join(super::run_place::RECORD).exists()
+    }
+
     /// When the task last printed something, in seconds since 1970. 0 if that is not known.
     pub(crate) fn last_output(&self) -> i64 {
         let is_output = |entry: &fs::DirEntry| {

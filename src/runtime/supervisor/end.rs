@@ -45,7 +45,8 @@ impl Supervisor<'_> {
         for output in &mut self.outputs {
             output.read_rest();
         }
-        if let Err(error) = run_place::gather(".".as_ref()) {
+        let is_lost = matches!(outcome, Outcome::Lost { .. });
+        if let Err(error) = run_place::gather(".".as_ref(), is_lost) {
             outcome =
                 outcome.failed_instead(&format!("cannot keep the results of its run: {error}"));
         }

@@ -31,7 +31,9 @@ fn writers(ended: Option<&Outcome>, folder: &WorkFolder, wanted: &Wanted) -> Wri
     match ended {
         None => Writers::Running { takes_idle: !wanted.changed },
         Some(Outcome::Lost { .. }) if wanted.changed && !folder.is_saved() => {
-            Writers::Lost { last_output: folder.last_output(), are_copies: folder.is_moved() }
+            // Like a copy, a moved file keeps only the time of its last write.
+            let are_copies = folder.is_moved() || folder.is_lost_run();
+            Writers::Lost { last_output: folder.last_output(), are_copies }
         }
         Some(_) => Writers::None,
     }
