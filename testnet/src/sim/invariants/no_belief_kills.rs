@@ -10,6 +10,7 @@ use super::{Fact, Invariant};
 pub(super) struct Rule {
     cancelled: BTreeSet<JobId>,
     preemptible: BTreeSet<JobId>,
+    with_input: BTreeSet<JobId>,
     /// The array of each batch.
     arrays: BTreeMap<JobId, JobId>,
 }
@@ -30,6 +31,7 @@ impl Invariant for Rule {
                 // See `replicas_drain_first`.
                 self.cancelled.extend(temper.is_service.then_some(*job));
                 self.preemptible.extend(temper.grace_secs.map(|_| *job));
+                self.with_input.extend((temper.input > 0).then_some(*job));
             }
             Fact::GivesWay { task }
                 if !self.preemptible.contains(self.arrays.get(&task.job).unwrap_or(&task.job)) =>
@@ -38,7 +40,9 @@ impl Invariant for Rule {
             }
             Fact::Stopping { task } => {
                 let job = self.arrays.get(&task.job).unwrap_or(&task.job);
-                if !self.cancelled.contains(job) {
+                // An earlier attempt may have read the input, and the task must not do without it.
+                let may_lack_input = task.attempt.0 > 1 && self.with_input.contains(job);
+                if !self.cancelled.contains(job) && !may_lack_input {
                     return Err(format!("{task} is told to stop but was not cancelled"));
                 }
             }
