@@ -26,6 +26,9 @@ pub(crate) struct Curve {
     pub(crate) last: Option<f64>,
     pub(crate) min: Option<f64>,
     pub(crate) max: Option<f64>,
+    /// How often its count begins in the latest attempt, as with several trainings in one job.
+    /// `last` is from the last of them.
+    pub(crate) beginnings: usize,
 }
 
 /// What the positions of a curve count.
@@ -45,6 +48,8 @@ struct Joined {
     restarts: usize,
     /// The latest attempt among them.
     attempt: usize,
+    /// Where the points of that attempt start.
+    latest_from: usize,
 }
 
 impl Curve {
@@ -68,19 +73,20 @@ pub(crate) fn curves(attempts: Vec<Vec<Series>>) -> Vec<Curve> {
         for mut series in all.into_iter().take(SERIES_MAX).map(Series::checked) {
             match joined.iter_mut().find(|known| known.series.is_continued_by(&series)) {
                 Some(known) => {
+                    known.latest_from = known.series.points.len();
                     known.series.points.append(&mut series.points);
                     known.series.source = series.source;
                     known.restarts += 1;
                     known.attempt = attempt;
                 }
-                None => joined.push(Joined { series, restarts: 0, attempt }),
+                None => joined.push(Joined { series, restarts: 0, attempt, latest_from: 0 }),
             }
         }
     }
 
-    let candidates = joined.into_iter().filter_map(|Joined { series, restarts, attempt }| {
-        Some((series.format, attempt, curve(series, restarts)?))
-    });
+    let candidates = joined
+        .into_iter()
+        .filter_map(|joined| Some((joined.series.format, joined.attempt, curve(joined)?)));
     let mut candidates: Vec<_> = candidates.collect();
     candidates.order_by_key(|(format, attempt, curve)| {
         Reverse((curve.points.len() > 1, *format, *attempt, curve.points.len()))
@@ -113,8 +119,9 @@ pub(crate) fn rank(key: &str, name: &str) -> u8 {
     }
 }
 
-fn curve(series: Series, restarts: usize) -> Option<Curve> {
+fn curve(Joined { series, restarts, latest_from, .. }: Joined) -> Option<Curve> {
     let (mut axis, mut positions) = positions(&series.points);
+    let beginnings = beginnings(&positions[latest_from..]);
     let falls = positions.windows(2).filter(|pair| pair[1] < pair[0]).count();
     let resumptions = if series.format == Format::Output { 0 } else { RESUMPTIONS_MAX };
     if falls > restarts + resumptions || !positions.iter().all(|it| it.is_finite()) {
@@ -130,7 +137,22 @@ fn curve(series: Series, restarts: usize) -> Option<Curve> {
     let values = points.iter().filter_map(|(_, value)| *value);
     let (min, max) = (values.clone().reduce(f64::min), values.reduce(f64::max));
     let last = points.last()?.1;
-    Some(Curve { name: series.name, source: series.source, axis, points, last, min, max })
+    Some(Curve {
+        name: series.name,
+        source: series.source,
+        axis,
+        points,
+        last,
+        min,
+        max,
+        beginnings,
+    })
+}
+
+/// How often some positions start with their first one, or below it.
+fn beginnings(positions: &[f64]) -> usize {
+    let returns = positions.windows(2).filter(|pair| pair[1] < pair[0] && pair[1] <= positions[0]);
+    1 + returns.count()
 }
 
 fn in_order(points: &[Point]) -> (Axis, Vec<f64>) {

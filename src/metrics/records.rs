@@ -111,8 +111,21 @@ const fn is_counter(meaning: Meaning) -> bool {
     matches!(meaning, Meaning::Epoch | Meaning::Step)
 }
 
-/// Also reads a decimal comma, and a number in `tensor(…)`.
+/// The ASCII sign for a full-width one, and for a typographic minus.
+fn narrow(sign: char) -> char {
+    match sign {
+        '！'..='～' => char::from_u32(u32::from(sign) - 0xfee0).unwrap_or(sign),
+        '−' => '-',
+        _ => sign,
+    }
+}
+
+/// Also reads a decimal comma, full-width digits, and a number in `tensor(…)`.
 fn number_in(text: &str) -> Option<f64> {
+    if text.chars().any(|sign| narrow(sign) != sign) {
+        return number_in(&text.chars().map(narrow).collect::<String>());
+    }
+
     let wrapped = text.strip_prefix("tensor(").and_then(|rest| rest.split([',', ')']).next());
     let text = wrapped.unwrap_or(text).trim_end_matches('%');
     text.parse().ok().or_else(|| text.replacen(',', ".", 1).parse().ok())

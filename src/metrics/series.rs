@@ -69,6 +69,8 @@ pub(crate) struct Collection {
     format: Format,
     source: String,
     all: Vec<Growing>,
+    /// How many points were added to all series.
+    added: u64,
 }
 
 /// A series that grows. Each point has its number among all that were added.
@@ -80,9 +82,18 @@ struct Growing {
     /// Only the points whose numbers are multiples of this are kept.
     stride: u64,
     even: Vec<Point>,
-    /// The points that are kept in any case: the last, the lowest and the highest one, and the
-    /// first that is not finite.
-    marked: [Option<(u64, Point)>; 4],
+    marked: Marked,
+    /// The numbers of its first and its last point among those of its source.
+    span: (u64, u64),
+}
+
+/// The points of a series that are kept in any case, with their numbers.
+#[derive(Clone, Copy, Debug, Default)]
+struct Marked {
+    last: Option<(u64, Point)>,
+    lowest: Option<(u64, Point)>,
+    highest: Option<(u64, Point)>,
+    first_not_finite: Option<(u64, Point)>,
 }
 
 impl From<PackedPoint> for Point {
@@ -102,6 +113,14 @@ impl Shape {
         let total = line.bar.map(|(_, total)| total as u64);
         let Line { epoch, step, is_redrawn, .. } = *line;
         Self { has_epoch: epoch.is_some(), has_step: step.is_some(), total, is_redrawn }
+    }
+
+    const fn names_position(self) -> bool {
+        self.has_epoch || self.has_step
+    }
+
+    fn counts_like(self, other: Self) -> bool {
+        (self.has_epoch, self.has_step) == (other.has_epoch, other.has_step)
     }
 }
 
@@ -126,7 +145,7 @@ impl Series {
 
 impl Collection {
     pub(super) fn of_source(format: Format, source: &str) -> Self {
-        Self { format, source: source.into(), all: Vec::new() }
+        Self { format, source: source.into(), all: Vec::new(), added: 0 }
     }
 
     pub(crate) fn of_task() -> Self {
@@ -149,14 +168,17 @@ impl Collection {
     pub(super) fn add(&mut self, name: &str, shape: Shape, evidence: Evidence, point: Point) {
         let name = &name[..name.floor_char_boundary(4 * NAME_MAX)];
         let is_meant = |it: &&mut Growing| it.series.shape == shape && it.series.name == name;
+        self.added += 1;
         if let Some(growing) = self.all.iter_mut().find(is_meant) {
+            growing.span.1 = self.added;
             growing.evidence = growing.evidence.min(evidence);
             return growing.push(point);
         }
         if self.has_room_for(name) {
             let (name, format, source) = (name.into(), self.format, self.source.clone());
             let series = Series { name, format, source, shape, points: vec![point] };
-            self.all.push(Growing::new(series, evidence));
+            let span = (self.added, self.added);
+            self.all.push(Growing { span, ..Growing::new(series, evidence) });
         }
     }
 
@@ -180,7 +202,8 @@ impl Collection {
     pub(crate) fn into_series(self) -> Vec<Series> {
         // Keras has the same names in the folders `train` and `validation`.
         let split = self.source.rsplit('/').take(2).find_map(|name| split_of_file(name));
-        let mut all: Vec<_> = self.all.into_iter().filter_map(Growing::finish).collect();
+        let mut all: Vec<_> =
+            join_phases(self.all).into_iter().filter_map(Growing::finish).collect();
         for series in &mut all {
             if let Some(split) = split.filter(|_| split_in(series.name.as_bytes()).is_none()) {
                 series.name.insert_str(0, &format!("{split}_"));
@@ -188,6 +211,25 @@ impl Collection {
         }
         all.into_iter().map(Series::checked).collect()
     }
+}
+
+/// A training may change the shape of its lines, as when it goes on to fine-tuning. The later series
+/// then continues the earlier one. If the later one may be an evaluation, it gets a name of its own.
+fn join_phases(all: Vec<Growing>) -> Vec<Growing> {
+    let mut joined: Vec<Growing> = Vec::new();
+    for mut later in all {
+        let ended = joined.iter_mut().filter(|earlier| earlier.has_ended_before(&later));
+        let shape = later.series.shape;
+        match ended.max_by_key(|earlier| (earlier.series.shape.counts_like(shape), earlier.count)) {
+            Some(earlier) if later.is_training_after(earlier) => earlier.append(later),
+            Some(_) if later.count > 1 => {
+                later.series.name.push_str("#2");
+                joined.push(later);
+            }
+            _ => joined.push(later),
+        }
+    }
+    joined
 }
 
 /// The split that a file or a folder has as its name. `test_run` is the name of an experiment.
@@ -205,14 +247,15 @@ fn split_of_file(name: &str) -> Option<&'static str> {
 impl Growing {
     fn new(mut series: Series, evidence: Evidence) -> Self {
         let points = std::mem::take(&mut series.points);
-        let (even, marked) = (Vec::new(), [None; 4]);
-        let mut growing = Self { series, evidence, count: 0, stride: 1, even, marked };
+        let (even, marked) = (Vec::new(), Marked::default());
+        let mut growing =
+            Self { series, evidence, count: 0, stride: 1, even, marked, span: (0, 0) };
         points.into_iter().for_each(|point| growing.push(point));
         growing
     }
 
     fn push(&mut self, point: Point) {
-        let [last, lowest, highest, broken] = &mut self.marked;
+        let Marked { last, lowest, highest, first_not_finite } = &mut self.marked;
         let is_same = last.is_some_and(|(_, last)| last.value == point.value);
         if is_same && self.series.shape.is_redrawn {
             return;
@@ -227,7 +270,7 @@ impl Growing {
                 *highest = numbered;
             }
         } else {
-            *broken = broken.or(numbered);
+            *first_not_finite = first_not_finite.or(numbered);
         }
 
         if self.even.len() == POINTS_MAX {
@@ -240,19 +283,44 @@ impl Growing {
         self.count += 1;
     }
 
+    fn has_ended_before(&self, later: &Self) -> bool {
+        self.count > 1 && self.span.1 < later.span.0 && self.series.name == later.series.name
+    }
+
+    /// Whether this series is neither a summary nor an evaluation of an earlier one.
+    fn is_training_after(&self, earlier: &Self) -> bool {
+        let shape = self.series.shape;
+        let has_epochs = self.even.iter().any(|point| point.epoch != self.even[0].epoch);
+        let counts_on = self.count > 1 || shape.counts_like(earlier.series.shape);
+        self.marked.first_not_finite.is_some() || has_epochs || shape.names_position() && counts_on
+    }
+
+    fn append(&mut self, later: Self) {
+        self.span.1 = later.span.1;
+        later.points().into_iter().for_each(|point| self.push(point));
+    }
+
+    /// The points that are kept, in their order.
+    fn points(&self) -> Vec<Point> {
+        let Marked { last, lowest, highest, first_not_finite } = self.marked;
+        let marked = [last, lowest, highest, first_not_finite].into_iter().flatten();
+        let even = (0..).map(|at| at * self.stride).zip(self.even.iter().copied());
+        let mut points: Vec<_> = even.chain(marked).collect();
+        points.order_by_key(|(number, _)| *number);
+        points.dedup_by_key(|(number, _)| *number);
+        points.into_iter().map(|(_, point)| point).collect()
+    }
+
     /// `None` if the points do not show that this is a metric.
     fn finish(self) -> Option<Series> {
-        let [_, lowest, highest, _] = self.marked.map(|marked| marked.map(|(_, it)| it.value));
+        let [lowest, highest] = [self.marked.lowest, self.marked.highest]
+            .map(|marked| marked.map(|(_, point)| point.value));
         let is_metric = match self.evidence {
             Evidence::OneValue => true,
             Evidence::TwoValues => self.count > 1,
             Evidence::ChangingValues => lowest != highest,
         };
-        let even = (0..).map(|at| at * self.stride).zip(self.even);
-        let mut points: Vec<_> = even.chain(self.marked.into_iter().flatten()).collect();
-        points.order_by_key(|(number, _)| *number);
-        points.dedup_by_key(|(number, _)| *number);
-        let points = points.into_iter().map(|(_, point)| point).collect();
+        let points = self.points();
         is_metric.then_some(Series { points, ..self.series })
     }
 }

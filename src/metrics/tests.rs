@@ -160,6 +160,31 @@ fn lines_of_hand_written_loops() {
 }
 
 #[test]
+fn a_later_phase_with_other_lines_has_the_last_word() {
+    let first = "step 1/3 loss 0.9\nstep 2/3 loss 0.8\nstep 3/3 loss 0.7\n";
+    for (later, expected) in [
+        ("step 4/9 loss 0.5\n", "loss 1=0.9 2=0.8 3=0.7 4=0.5"),
+        ("step 1/2 loss 0.6\nstep 2/2 loss nan\n", "loss 1=0.9 2=0.8 3=0.7 4=0.6 5=NaN"),
+        ("step 4 loss 0.6\nstep 5 loss 0.5\n", "loss 1=0.9 2=0.8 3=0.7 4=0.6 5=0.5"),
+        ("loss: nan\n", "loss 1=0.9 2=0.8 3=NaN"),
+        // A summary, and an evaluation without a word for it.
+        ("loss: 0.8\n", "loss 1=0.9 2=0.8 3=0.7"),
+        ("1/2 - loss: 0.6\n2/2 - loss: 0.5\n", "loss 1=0.9 2=0.8 3=0.7; loss#2 1=0.6 2=0.5"),
+    ] {
+        assert_eq!(found(Format::Output, &format!("{first}{later}")), expected, "{later}");
+    }
+}
+
+#[test]
+fn several_trainings_in_one_job_are_counted() {
+    let folds = "step 1 loss 0.9\nstep 2 loss 0.8\n".repeat(3);
+    assert_eq!(curves_in(Format::Output, &folds)[0].beginnings, 3);
+    let resumed = "step,loss\n1,0.9\n2,0.8\n3,0.7\n2,0.8\n";
+    assert_eq!(curves_in(Format::Csv, resumed)[0].beginnings, 1);
+    assert_eq!(curves_in(Format::Csv, &format!("{resumed}1,0.5"))[0].beginnings, 2);
+}
+
+#[test]
 fn a_table_as_spreadsheets_save_it() {
     for text in [
         "step,loss\n1,0.5\n2,0.25\n",
@@ -168,10 +193,14 @@ fn a_table_as_spreadsheets_save_it() {
         "\"step\", \"loss\",\r1,\"0,5\",\r2,0.25,,\r",
         "\tstep\tloss\n0\t1\t0.5\n1\t2\t0.25\n\tstep\tloss\n",
         "The loss of a run\n\nexported today\nstep,loss\n1,0.5\n2,0.25\n",
+        "```csv\nstep,loss\n1,0.5\n2,0.25\n```\n",
+        "step,loss\n１,０．５\n2,０.２５\n",
         "step,metric,value\n1,loss,0.5\n2,loss,0.25\n",
     ] {
         assert_eq!(found(Format::Csv, text), "loss 1=0.5 2=0.25", "{text}");
     }
+    let list = "[{\"step\": 1, \"loss\": 0.5},\n {\"step\": 2, \"loss\": 0.25}]";
+    assert_eq!(found(Format::JsonLines, list), "loss 1=0.5 2=0.25");
     assert_eq!(found(Format::Csv, "id,score\n1,0.5\n2,0.25\n"), "");
 }
 

@@ -133,12 +133,47 @@ function timeLabels(ticks, step) {
   });
 }
 
+/** The element of a plot. The plot follows its width, and ends with its view. */
+export class PlotBox {
+  /** @type {uPlot | undefined} */
+  plot;
+  #height;
+
+  /**
+   * @param {string} className
+   * @param {number} height
+   * @param {AbortSignal} signal
+   */
+  constructor(className, height, signal) {
+    this.element = element("div", className);
+    this.#height = height;
+    const resized = new ResizeObserver(() => this.plot?.setSize(this.size()));
+    resized.observe(this.element);
+    signal.addEventListener("abort", () => {
+      resized.disconnect();
+      this.plot?.destroy();
+    });
+  }
+
+  size() {
+    return { width: this.element.clientWidth, height: this.#height };
+  }
+
+  /**
+   * @param {typeof uPlot} Plot
+   * @param {uPlot.Options} options
+   * @param {uPlot.AlignedData} data
+   */
+  replace(Plot, options, data) {
+    this.plot?.destroy();
+    this.plot = new Plot(options, data, this.element);
+  }
+}
+
 /** The chart of one measure. Its caption has the mean of all lines under the pointer, or now. */
 class Chart {
-  #box = element("div", "plot");
+  #box;
   #value = element("b", "push");
-  /** @type {uPlot | undefined} */
-  #plot;
   /** @type {Line[]} */
   #lines = [];
   #ink = "";
@@ -150,16 +185,7 @@ class Chart {
    */
   constructor(measure, signal) {
     this.#measure = measure;
-    const resized = new ResizeObserver(() => this.#plot?.setSize(this.#size()));
-    resized.observe(this.#box);
-    signal.addEventListener("abort", () => {
-      resized.disconnect();
-      this.#plot?.destroy();
-    });
-  }
-
-  #size() {
-    return { width: this.#box.clientWidth, height: HEIGHT };
+    this.#box = new PlotBox("plot", HEIGHT, signal);
   }
 
   /**
@@ -173,14 +199,11 @@ class Chart {
     if (lines !== this.#lines || ink !== this.#ink) {
       [this.#lines, this.#ink] = [lines, ink];
       const data = Plot.join(lines.map((line) => [line.at, of(line)]));
-      if (this.#plot?.series.length === data.length) this.#plot.setData(data);
-      else {
-        this.#plot?.destroy();
-        this.#plot = new Plot(this.#options(), data, this.#box);
-      }
+      if (this.#box.plot?.series.length === data.length) this.#box.plot.setData(data);
+      else this.#box.replace(Plot, this.#options(), data);
     }
     const caption = h("figcaption.toolbar", {}, h("span.muted", {}, title), this.#value);
-    return h("figure", { key: title }, caption, this.#box);
+    return h("figure", { key: title }, caption, this.#box.element);
   }
 
   /** @param {uPlot} plot */
@@ -218,7 +241,7 @@ class Chart {
       Math.max(...this.#lines.map((line) => this.#measure.top(line, most)));
     const show = (/** @type {uPlot} */ plot) => this.#showValue(plot);
     return {
-      ...this.#size(),
+      ...this.#box.size(),
       padding: [8, 4, 0, 0],
       legend: { show: false },
       cursor: { y: false, drag: { x: false }, sync: { key: "load" } },

@@ -3,7 +3,7 @@
 /** @import { Curve, Job, Metrics } from "./types.js" */
 /** @import uPlot from "./vendor/uPlot.esm.js" */
 import { api, jobPath } from "./api.js";
-import { COLOURS } from "./curves.js";
+import { COLOURS, PlotBox } from "./curves.js";
 import { element, h, render } from "./dom.js";
 import { card, choice, chosen, facts, isActive, problem } from "./parts.js";
 import { address, follow, setParams } from "./store.js";
@@ -103,7 +103,9 @@ export function metricsCard(signal, latest) {
       .map((curve) => {
         const chart = charts.get(curve.name) ?? new MetricChart(160, signal);
         charts.set(curve.name, chart);
-        return chart.draw(curve.name, [{ label: `from ${curve.source}`, curve, colour: 0 }], Plot);
+        const again = curve.beginnings > 1 ? `, where it begins ${curve.beginnings} times` : "";
+        const label = `from ${curve.source}${again}`;
+        return chart.draw(curve.name, [{ label, curve, colour: 0 }], Plot);
       });
     /** @type {[string, import("./dom.js").Child][]} */
     const single = curves
@@ -123,31 +125,18 @@ export function metricsCard(signal, latest) {
 
 /** A chart of one metric. Its legend has each line's value under the pointer, or its last one. */
 export class MetricChart {
-  #box = element("div", "metric-plot");
+  #box;
   #legend = element("div", "metric-legend");
-  /** @type {uPlot | undefined} */
-  #plot;
   /** @type {Line[]} */
   #lines = [];
   #style = "";
-  #height;
 
   /**
    * @param {number} height
    * @param {AbortSignal} signal
    */
   constructor(height, signal) {
-    this.#height = height;
-    const resized = new ResizeObserver(() => this.#plot?.setSize(this.#size()));
-    resized.observe(this.#box);
-    signal.addEventListener("abort", () => {
-      resized.disconnect();
-      this.#plot?.destroy();
-    });
-  }
-
-  #size() {
-    return { width: this.#box.clientWidth, height: this.#height };
+    this.#box = new PlotBox("metric-plot", height, signal);
   }
 
   /**
@@ -167,16 +156,13 @@ export class MetricChart {
         return [points.map(([position]) => position), values, smoothed(values, smoothing)];
       });
       const data = Plot.join(/** @type {uPlot.AlignedData[]} */ (tables));
-      if (style === this.#style) this.#plot?.setData(data);
-      else {
-        this.#plot?.destroy();
-        this.#plot = new Plot(this.#options(scale === "log", ink), data, this.#box);
-      }
+      if (style === this.#style) this.#box.plot?.setData(data);
+      else this.#box.replace(Plot, this.#options(scale === "log", ink), data);
       this.#style = style;
       this.#showValues(undefined);
     }
     const caption = h("figcaption", {}, h("h3", {}, title));
-    return h("figure", { key: title }, caption, this.#box, this.#legend);
+    return h("figure", { key: title }, caption, this.#box.element, this.#legend);
   }
 
   /** @param {number | undefined} pointed The position under the pointer. */
@@ -220,7 +206,7 @@ export class MetricChart {
     const show = (/** @type {uPlot} */ { cursor: { idx }, data: [positions] }) =>
       this.#showValues(typeof idx === "number" ? positions[idx] : undefined);
     return {
-      ...this.#size(),
+      ...this.#box.size(),
       padding: [8, 16, 0, 0],
       legend: { show: false },
       cursor: { y: false, drag: { x: false }, points: { show: false } },

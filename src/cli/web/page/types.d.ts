@@ -269,6 +269,7 @@ export interface Curve {
   axis: "step" | "epoch" | "order";
   points: [number, number | null][];
   last: number | null;
+  beginnings: number;
 }
 
 export interface Metrics {
