@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gpuvine::model::id::JobId;
+use gpuvine::model::task::TaskId;
 
 use super::{Fact, Invariant};
 
@@ -10,7 +11,8 @@ use super::{Fact, Invariant};
 pub(super) struct Rule {
     cancelled: BTreeSet<JobId>,
     preemptible: BTreeSet<JobId>,
-    with_input: BTreeSet<JobId>,
+    /// The first attempt of each job that has read input.
+    first_reader: BTreeMap<JobId, TaskId>,
     /// The array of each batch.
     arrays: BTreeMap<JobId, JobId>,
 }
@@ -31,7 +33,9 @@ impl Invariant for Rule {
                 // See `replicas_drain_first`.
                 self.cancelled.extend(temper.is_service.then_some(*job));
                 self.preemptible.extend(temper.grace_secs.map(|_| *job));
-                self.with_input.extend((temper.input > 0).then_some(*job));
+            }
+            Fact::Read { task, output: None, .. } => {
+                self.first_reader.entry(task.job).or_insert(*task);
             }
             Fact::GivesWay { task }
                 if !self.preemptible.contains(self.arrays.get(&task.job).unwrap_or(&task.job)) =>
@@ -40,9 +44,10 @@ impl Invariant for Rule {
             }
             Fact::Stopping { task } => {
                 let job = self.arrays.get(&task.job).unwrap_or(&task.job);
-                // An earlier attempt may have read the input, and the task must not do without it.
-                let may_lack_input = task.attempt.0 > 1 && self.with_input.contains(job);
-                if !self.cancelled.contains(job) && !may_lack_input {
+                // A task must not do without the input that an earlier attempt has read.
+                let reader = self.first_reader.get(job);
+                let lacks_input = reader.is_some_and(|reader| reader.attempt < task.attempt);
+                if !self.cancelled.contains(job) && !lacks_input {
                     return Err(format!("{task} is told to stop but was not cancelled"));
                 }
             }
