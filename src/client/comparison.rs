@@ -5,11 +5,13 @@ mod arguments;
 mod choice;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use futures::{StreamExt as _, stream};
 use serde::Serialize;
 
 use super::Error;
+use super::project::sweeps::{has_mark, place_of};
 use crate::api::client::{Client, ClientError, Metrics};
 use crate::api::{Code, JobStatus, JobView};
 use crate::metrics::{Axis, Curve, is_better_when_low, is_metric, is_of_validation, key_of, rank};
@@ -42,7 +44,7 @@ pub(crate) struct Run {
     pub(crate) run: String,
     pub(crate) state: JobStatus,
     pub(crate) arguments: BTreeMap<String, String>,
-    /// Where its results are, if it is a run of a sweep.
+    /// Where this machine has its results, if it is a run of a sweep.
     pub(crate) results: Option<String>,
     /// How far its first metric is, and what that counts.
     pub(crate) position: Option<f64>,
@@ -94,6 +96,7 @@ impl Comparison {
         }
         missing.extend(errors.iter().map(ToString::to_string));
         missing.extend(found.iter().filter_map(|(_, metrics)| metrics.missing.clone()));
+        missing.extend(found.iter().find_map(|(_, metrics)| several_trainings(&metrics.curves)));
         missing.sort_unstable();
         missing.dedup();
         let mut comparison = Self::new(found, ranking, missing);
@@ -110,14 +113,13 @@ impl Comparison {
         let mut runs = Vec::new();
         for ((job, Metrics { curves, .. }), arguments) in found.into_iter().zip(values) {
             let index = split_element(&job.id).map(|(_, index)| index);
-            let sweep = job.details.sweep.as_ref().zip(index);
             let mut run = Run {
                 run: index
                     .filter(|_| is_one_array)
                     .map_or_else(|| job.id.clone(), |it| it.to_string()),
                 state: job.state,
                 arguments,
-                results: sweep.and_then(|(sweep, index)| sweep.place(index)),
+                results: results_of(&job),
                 position: curves.first().and_then(Curve::position),
                 axis: curves.first().map(|curve| curve.axis),
                 values: BTreeMap::new(),
@@ -185,6 +187,26 @@ impl Comparison {
         self.sorted_by = Some(metric);
         Ok(())
     }
+}
+
+/// The place of a run's results, unless its sweep's folder is gone or belongs to another sweep.
+fn results_of(job: &JobView) -> Option<String> {
+    let (sweep, place) = (job.details.sweep.as_ref()?, place_of(job)?);
+    let folder = Path::new(sweep.folder.as_ref()?);
+    if has_mark(folder, sweep.id) {
+        return Some(place);
+    }
+
+    let directory = Path::new(job.command_line.as_ref()?.directory.as_ref()?);
+    has_mark(&directory.join(folder), sweep.id).then(|| directory.join(place).display().to_string())
+}
+
+fn several_trainings(curves: &[Curve]) -> Option<String> {
+    let Curve { name, beginnings, .. } = curves.first().filter(|curve| curve.beginnings > 1)?;
+    Some(format!(
+        "the steps of {name} begin {beginnings} times in one job, as with several trainings, and \
+         only the last one counts; --each gives each training a run"
+    ))
 }
 
 async fn read(home: &Client, id: &str, points: usize) -> Result<(JobView, Metrics), ClientError> {

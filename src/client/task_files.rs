@@ -6,6 +6,7 @@ use serde_bytes::ByteBuf;
 
 use super::Error;
 use super::progress::size;
+use super::project::sweeps::place_of;
 use crate::api::client::{Client, ClientError, RESTARTS_WITHIN};
 use crate::api::{Code, JobStatus, JobView};
 use crate::clock;
@@ -73,7 +74,7 @@ impl<'a> TaskFiles<'a> {
     }
 
     /// The files that have a path of a job, and the folder in them to which it is relative. A path
-    /// that the job shares is not in the folder of its task.
+    /// that the job shares is not in the folder of its task, and an ended run has moved its files.
     pub(crate) fn with_path(
         [client, home]: [&'a Client; 2],
         job: &JobView,
@@ -90,7 +91,9 @@ impl<'a> TaskFiles<'a> {
                 Self::kept(client, &shared.node.to_string(), &shared.task().to_string(), None);
             Some((files, start.to_owned()))
         };
-        shared().unwrap_or_else(|| (Self::new(home, &job.id), PathBuf::new()))
+        let place = place_of(job).filter(|_| job.state.is_ended());
+        let start = place.filter(|place| !Path::new(path).starts_with(place)).unwrap_or_default();
+        shared().unwrap_or_else(|| (Self::new(home, &job.id), start.into()))
     }
 
     /// The files that a node has kept of an ended task, or of one of its elements.

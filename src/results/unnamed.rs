@@ -65,8 +65,7 @@ async fn describe(
     }
     let account = account_of(&job.id);
     let is_index_lost = account.is_none() && Submission::read(&job.id).is_some();
-    // The inferred results of a sweep lack what its runs write above their directory.
-    let infers_all = job.details.infers_results && job.details.sweep.is_none();
+    let infers_all = job.details.infers_results;
     if is_index_lost && infers_all && Arrival::of(&job, None) == Arrival::Ended {
         let account = timeout(NAMED_WITHIN / 2, account_from_node(client, &job, Scope::Agreed));
         let account = account.await.unwrap_or_else(|_| Some(Account::of_all(Reason::Code)));

@@ -131,11 +131,47 @@ async fn a_rerun_leaves_the_folder_of_a_later_sweep_alone() {
 }
 
 #[deadline::test]
-async fn a_file_above_the_directory_of_a_run_is_named() {
+async fn files_above_the_directory_of_a_run_and_its_links_arrive_and_return() {
     let desk = desk().await;
-    let script = "mkdir .git sub; : > .git/HEAD; cd sub; : > empty
-                  gpuvine wait $(submit --each a=1 sh -c 'echo 1 > ../model{a}; echo 2 > own')";
-    desk.prints(script, &["../model1"]).await;
+    let run = "mkdir -p ../m; echo {a} >> ../m/log; ln -sf ../m/log up; ln -sf given in; cat up in";
+    let script = format!(
+        "mkdir .git sub; : > .git/HEAD; cd sub; echo data > given
+         gpuvine wait $(submit --name z --each a=1,2 sh -c '{run}')
+         gpuvine wait $(gpuvine rerun -q z.1) || :
+         cat sweeps/z/a=1/@project/m/log sweeps/z/a=2/up sweeps/z/a=2/in; test ! -e ../m"
+    );
+    desk.prints(&script, &["\n1\n2\n2\ndata\n"]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn ls_and_cp_find_a_file_where_its_run_has_written_it() {
+    let desk = desk().await;
+    let script = "gpuvine wait $(submit --name z --each lr=7,8 sh train.sh {lr} ok)
+                  gpuvine ls z.1 runs; gpuvine cp z.1:runs copy; cat copy/log
+                  gpuvine cp z.0:sweeps/z/lr=7/runs/log -";
+    desk.prints(script, &[" log\n", "\n8 ok\n", "\n7 ok\n"]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn compare_names_only_the_folder_of_its_own_sweep() {
+    let desk = desk().await;
+    let sweep = "submit --name z --each lr=1,2 sh train.sh {lr}";
+    let old = desk.run(sweep).await;
+    let script = format!("gpuvine wait z; cd sweeps; gpuvine compare {old}");
+    desk.prints(&script, &["its results: /", "/sweeps/z/lr=1\n"]).await;
+
+    desk.run(&format!("rm -r sweeps/z; gpuvine wait $({sweep})")).await;
+    assert_eq!(column(&compare(&desk, &old).await, "/results"), json!([null, null]));
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn compare_says_that_a_job_has_several_trainings() {
+    let desk = desk().await;
+    let script = "gpuvine run sh -c 'sh train.sh 0.5; sh train.sh 0.7'; gpuvine compare";
+    desk.prints(script, &["the steps of loss begin 2 times in one job"]).await;
     desk.mesh.stop().await.unwrap();
 }
 

@@ -4,12 +4,20 @@
 use std::path::Path;
 use std::{fs, io};
 
+use crate::api::JobView;
+use crate::model::id::split_element;
+
 /// Has a folder for each sweep that was submitted in the directory above it.
 pub(crate) const SWEEPS: &str = "sweeps";
 
 /// The file that marks the folder of a sweep, and how its text begins.
 pub(in crate::client) const MARK: &str = ".gitignore";
 const MARK_START: &str = "# The results of gpuvine's sweep ";
+
+/// The folder with the results of a job, if the job is a run of a sweep.
+pub(in crate::client) fn place_of(job: &JobView) -> Option<String> {
+    job.details.sweep.as_ref()?.place(split_element(&job.id)?.1)
+}
 
 pub(in crate::client) fn mark(folder: &Path, sweep: u64) -> io::Result<()> {
     fs::write(folder.join(MARK), format!("{MARK_START}{sweep}.\n*\n"))

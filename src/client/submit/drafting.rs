@@ -60,10 +60,10 @@ impl Sender<'_> {
             job.details.file_options = Some(job.options.file_options());
         }
         let mut task = TaskOptions { open_files: open_files::of_user(), ..TaskOptions::default() };
-        let (new_folder, infers_results) = sweep::place_results(&mut job)?;
+        let sweep::Places { new_folder, is_inferred } = sweep::place_results(&mut job)?;
         task.sweep = job.details.sweep.as_deref().cloned();
         let mut named = Box::pin(self.read_options(&mut job, &mut task)).await?;
-        named.infers_results = infers_results;
+        named.infers_results = is_inferred;
 
         if let Some(project) = &named.project {
             start_index(&project.root);

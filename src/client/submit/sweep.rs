@@ -105,13 +105,20 @@ fn check_name(each: &Each, options: &JobOptions) -> Result<(), Error> {
     Ok(())
 }
 
-/// Replaces the `--out` of a sweep by the paths of all its runs. Returns the folder that was
-/// created for them, and whether gpuvine has chosen the results.
-pub(super) fn place_results(job: &mut Job) -> Result<(NewFolder, bool), Error> {
+/// Where the results of a sweep go.
+#[derive(Debug, Default)]
+pub(super) struct Places {
+    pub(super) new_folder: NewFolder,
+    /// Whether gpuvine has chosen the results, and not the user.
+    pub(super) is_inferred: bool,
+}
+
+/// Replaces the `--out` of a sweep by the paths of all its runs.
+pub(super) fn place_results(job: &mut Job) -> Result<Places, Error> {
     let name = folder_name(job);
     let options = &mut job.options;
     let Some(sweep) = job.details.sweep.as_mut().filter(|_| options.chdir.is_none()) else {
-        return Ok(Default::default());
+        return Ok(Places::default());
     };
     options.out = options.out.iter().filter_map(|out| as_typed(out)).collect();
     let is_own = |out: &String| {
@@ -121,7 +128,7 @@ pub(super) fn place_results(job: &mut Job) -> Result<(NewFolder, bool), Error> {
         let most = PATTERNS_MAX / 2 / options.out.len();
         sweep.folder = None;
         options.out = options.out.iter().flat_map(|out| paths_of(out, sweep, most)).collect();
-        return Ok(Default::default());
+        return Ok(Places::default());
     }
     if let Some(out) = options.out.iter().find(|out| is_outside(out)) {
         let told = format!("--out {}: all runs of --each would write there", printable(out));
@@ -142,7 +149,7 @@ pub(super) fn place_results(job: &mut Job) -> Result<(NewFolder, bool), Error> {
         false => in_places.map(|out| format!("{folder}/*/{out}")).collect(),
     };
     sweep.folder = Some(folder);
-    Ok((new, is_inferred))
+    Ok(Places { new_folder: new, is_inferred })
 }
 
 /// What a user has typed for an `--out` that `gpuvine show` prints for an earlier sweep.

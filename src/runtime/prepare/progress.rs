@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 
 use bytesize::ByteSize;
 
@@ -22,7 +22,10 @@ const LATER_PAUSE: u64 = 30;
 pub(super) fn telling<T>(what: String, cache: Option<&Path>, step: impl FnOnce() -> T) -> T {
     let (done, is_done) = sync_channel::<()>(0);
     std::thread::scope(|scope| {
-        let talking = scope.spawn(move || talk(&what, cache, &is_done));
+        let talking = scope.spawn(move || {
+            let lasts = |pause| is_done.recv_timeout(pause) == Err(RecvTimeoutError::Timeout);
+            talk(&what, cache, lasts, tell);
+        });
         let result = step();
         drop(done);
         // Only a process with one thread can enter a container. A scope alone does not wait for the
@@ -32,8 +35,13 @@ pub(super) fn telling<T>(what: String, cache: Option<&Path>, step: impl FnOnce()
     })
 }
 
-fn talk(what: &str, cache: Option<&Path>, is_done: &Receiver<()>) {
-    let lasts = |pause| is_done.recv_timeout(pause) == Err(RecvTimeoutError::Timeout);
+/// `lasts` waits for a time, and returns whether the step still goes on.
+fn talk(
+    what: &str,
+    cache: Option<&Path>,
+    mut lasts: impl FnMut(Duration) -> bool,
+    mut tell: impl FnMut(&str),
+) {
     if !lasts(SLOW) {
         return;
     }
@@ -62,4 +70,24 @@ fn bytes_in(folder: &Path) -> u64 {
     let mut bytes = 0;
     walk(folder, |found| bytes += found.len() / found.nlink().max(1));
     bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_installation_tells_its_time_and_its_size() {
+        let cache = tempfile::tempdir().unwrap();
+        let (mut pauses, mut told) = (0, Vec::new());
+        let download = |_| {
+            pauses += 1;
+            std::fs::write(cache.path().join(pauses.to_string()), vec![0; 2_000_000]).unwrap();
+            pauses < 4
+        };
+        talk("installing", Some(cache.path()), download, |line| told.push(line.to_owned()));
+
+        let expected = ["installing", "10s and 2.0 MB so far", "20s and 4.0 MB so far"];
+        assert_eq!(told, expected.map(|end| format!("preparing the environment: {end}")));
+    }
 }

@@ -1,8 +1,8 @@
 //! Gives a run of a sweep its own results.
 //!
-//! The command writes where it always does. After its end, the files that it has written below its
-//! directory move to its *place*, where downloads and later jobs find them. Before its start, the
-//! files that an earlier run has left in that place move back.
+//! The command writes where it always does. After its end, the files that it has written move to
+//! its *place*, where downloads and later jobs find them. Before its start, the files that an
+//! earlier run has left in that place move back.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -10,7 +10,8 @@ use std::os::unix::fs::fchown;
 use std::path::Path;
 
 use rustix::fs::{
-    AtFlags, FileType, Mode, chmodat, mkdirat, readlinkat, renameat, statat, symlinkat, unlinkat,
+    AtFlags, FileType, Mode, Stat, chmodat, mkdirat, readlinkat, renameat, statat, symlinkat,
+    unlinkat,
 };
 use rustix::io::Errno;
 
@@ -19,22 +20,25 @@ use crate::fs::below::open_below;
 use crate::fs::stamp::is_folder;
 use crate::fs::walk::{Visited, Walk};
 use crate::model::files::{is_in_or_at, join, split};
+use crate::model::folder::resolve;
 use crate::model::text::printable_bytes;
 use crate::runtime::{Change, WorkFolder, modified};
 
 /// The index and the place of a run, in its task's folder. A lost run keeps this file.
 pub(super) const RECORD: &str = "place";
 
+/// The folder in a place with the files that its run has written outside of its directory.
+const ELSEWHERE: &[u8] = b"@project";
+
 /// Moves the files of an earlier run out of its place. Returns what its user should know. Blocks.
 pub(crate) fn spread(task: &Path, index: u32, place: &str) -> io::Result<Option<String>> {
     save(&task.join(RECORD), &(index, place))?;
     let Some((work, place)) = open(task)? else { return Ok(None) };
-
+    let routes = vec![(join(&place, ELSEWHERE), Vec::new()), (place.clone(), work.start.clone())];
     let mut notice = None;
-    let note_newer = |visited: &Visited, target: &[u8]| {
-        let own = visited.stat()?;
-        let newer = statat(&work.top.folder, target, AtFlags::SYMLINK_NOFOLLOW);
-        if newer.is_ok_and(|newer| !is_folder(&newer) && modified(&newer) > modified(&own)) {
+    let moved = Move::new(&work, routes).move_files(&place, |visited, target| {
+        let own = modified(&visited.stat()?);
+        if stat(&work, target).is_some_and(|other| !is_folder(&other) && modified(&other) > own) {
             notice = Some(format!(
                 "this run continues with the {} that it has written, although the project has a \
                  newer one; to begin anew, rerun it with --fresh",
@@ -42,8 +46,8 @@ pub(crate) fn spread(task: &Path, index: u32, place: &str) -> io::Result<Option<
             ));
         }
         Ok(true)
-    };
-    Ok(match move_files(&work, (&place, &work.start), note_newer) {
+    });
+    Ok(match moved {
         Ok(()) => notice,
         Err(error) => Some(format!("this run starts without some of its earlier files: {error}")),
     })
@@ -52,7 +56,8 @@ pub(crate) fn spread(task: &Path, index: u32, place: &str) -> io::Result<Option<
 /// Moves the results of a task to its place, if it is a run. It must have no processes. Blocks.
 pub(crate) fn gather(task: &Path, is_lost: bool) -> io::Result<()> {
     let Some((work, place)) = open(task)? else { return Ok(()) };
-    let is_result = |visited: &Visited, _: &[u8]| {
+    let routes = vec![(work.start.clone(), place.clone()), (Vec::new(), join(&place, ELSEWHERE))];
+    Move::new(&work, routes).move_files(b"", |visited, _| {
         let found = visited.stat()?;
         let is_apart = visited.path == split(&place).0 || work.changes.is_minor(&visited.path);
         Ok(match work.changes.of(&visited.path, &found) {
@@ -60,8 +65,7 @@ pub(crate) fn gather(task: &Path, is_lost: bool) -> io::Result<()> {
             Change::Unchanged => !is_apart && is_folder(&found),
             Change::Shared | Change::ByProduct => false,
         })
-    };
-    move_files(&work, (&work.start, &place), is_result)?;
+    })?;
     if is_lost { Ok(()) } else { std::fs::remove_file(task.join(RECORD)) }
 }
 
@@ -83,73 +87,117 @@ fn open(task: &Path) -> io::Result<Option<(WorkFolder, Vec<u8>)>> {
     }))
 }
 
-/// Moves the files that are meant from one folder to the same paths in another. After a failure
-/// the other files still move.
-fn move_files(
-    work: &WorkFolder,
-    (from, to): (&[u8], &[u8]),
-    mut is_meant: impl FnMut(&Visited, &[u8]) -> io::Result<bool>,
-) -> io::Result<()> {
-    let mut walk = match Walk::new(&work.top.folder, from) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        walk => walk?,
-    };
-    let mut result = Ok(());
-    let mut new_folders = Vec::new();
-    while let Some(visited) = walk.next().transpose()? {
-        let relative = &visited.path[from.len()..];
-        let target = join(to, relative.strip_prefix(b"/").unwrap_or(relative));
-        let moved = is_meant(&visited, &target).and_then(|is_meant| match is_meant {
-            true => move_one(work, &mut walk, &visited, &target, &mut new_folders),
-            false => Ok(()),
-        });
-        if let (Ok(()), Err(error)) = (&result, moved) {
-            result = Err(io::Error::other(format!("{}: {error}", printable_bytes(relative))));
-        }
-    }
-
-    for folder in new_folders.iter().rev() {
-        let (above, name) = split(folder);
-        // A folder stays if it still has something.
-        let _ =
-            open_below(&work.top.folder, above).map(|it| unlinkat(it, name, AtFlags::REMOVEDIR));
-    }
-    result
+/// The move of a run's files into its place, or out of it.
+struct Move<'a> {
+    work: &'a WorkFolder,
+    /// Folders with those to which their files go. The first one that has a path counts.
+    routes: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The folders that the run has created. They are removed once they are empty.
+    new_folders: Vec<Vec<u8>>,
+    /// The new path of each link within the task's folder, and the path to which it has led.
+    links: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-fn move_one(
-    work: &WorkFolder,
-    walk: &mut Walk,
-    visited: &Visited,
-    to: &[u8],
-    new_folders: &mut Vec<Vec<u8>>,
-) -> io::Result<()> {
-    let found = visited.stat()?;
-    if is_folder(&found) {
-        let mode = Mode::from_raw_mode(found.st_mode);
-        // Only root can take files out of a read-only folder.
-        if work.owner.is_none() && !mode.contains(Mode::RWXU) {
-            chmodat(&*visited.parent, visited.name(), mode | Mode::RWXU, AtFlags::empty())?;
-        }
-        let is_new = work.changes.of(&visited.path, &found) == Change::Written;
-        // The folder above all places is no result.
-        if is_new && !is_in_or_at(to, &visited.path) {
-            make_folders(work, to)?;
-            new_folders.push(visited.path.clone());
-        }
-        return walk.enter(visited).map(drop);
+impl<'a> Move<'a> {
+    const fn new(work: &'a WorkFolder, routes: Vec<(Vec<u8>, Vec<u8>)>) -> Self {
+        Self { work, routes, new_folders: Vec::new(), links: Vec::new() }
     }
-    let (folder, name) = (make_folders(work, split(to).0)?, visited.name());
-    renameat(&*visited.parent, name, &folder, name)?;
-    if FileType::from_raw_mode(found.st_mode) == FileType::Symlink {
-        // An absolute link to another result would lead to where that was.
-        let target = readlinkat(&folder, name, Vec::new())?;
-        if let Some(relative) = work.top.portable_link(&visited.path, target.as_bytes()) {
-            unlinkat(&folder, name, AtFlags::empty())?;
-            symlinkat(relative, &folder, name)?;
+
+    fn target_of(&self, path: &[u8]) -> Vec<u8> {
+        let route = self.routes.iter().find(|(from, _)| is_in_or_at(path, from));
+        let Some((from, to)) = route else { return path.into() };
+        match &path[from.len()..] {
+            [] => to.clone(),
+            [b'/', inside @ ..] | inside => join(to, inside),
         }
     }
-    Ok(())
+
+    /// Moves the files in a folder that are meant. After a failure the other files still move.
+    fn move_files(
+        mut self,
+        folder: &[u8],
+        mut is_meant: impl FnMut(&Visited, &[u8]) -> io::Result<bool>,
+    ) -> io::Result<()> {
+        let mut walk = match Walk::new(&self.work.top.folder, folder) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            walk => walk?,
+        };
+        let mut result = Ok(());
+        while let Some(visited) = walk.next().transpose()? {
+            let target = self.target_of(&visited.path);
+            let moved = match is_meant(&visited, &target) {
+                Ok(true) => self.move_one(&mut walk, &visited, target),
+                other => other.map(drop),
+            };
+            result = result.and(moved.map_err(|error| {
+                io::Error::other(format!("{}: {error}", printable_bytes(&visited.path)))
+            }));
+        }
+
+        for folder in self.new_folders.iter().rev() {
+            let (above, name) = split(folder);
+            if let Ok(above) = open_below(&self.work.top.folder, above) {
+                // A folder stays if it still has something.
+                let _ = unlinkat(above, name, AtFlags::REMOVEDIR);
+            }
+        }
+        for (link, old_target) in &self.links {
+            result = result.and(self.mend_link(link, old_target));
+        }
+        result
+    }
+
+    fn move_one(&mut self, walk: &mut Walk, visited: &Visited, to: Vec<u8>) -> io::Result<()> {
+        let (work, found, name) = (self.work, visited.stat()?, visited.name());
+        if is_folder(&found) {
+            let mode = Mode::from_raw_mode(found.st_mode);
+            // Only root can take files out of a read-only folder.
+            if work.owner.is_none() && !mode.contains(Mode::RWXU) {
+                chmodat(&*visited.parent, name, mode | Mode::RWXU, AtFlags::empty())?;
+            }
+            let is_new = work.changes.of(&visited.path, &found) == Change::Written;
+            // The folder above all places is no result.
+            if is_new && !is_in_or_at(&to, &visited.path) {
+                make_folders(work, &to)?;
+                self.new_folders.push(visited.path.clone());
+            }
+            return walk.enter(visited).map(drop);
+        }
+
+        let folder = make_folders(work, split(&to).0)?;
+        renameat(&*visited.parent, name, &folder, name)?;
+        if FileType::from_raw_mode(found.st_mode) == FileType::Symlink {
+            let text = readlinkat(&folder, name, Vec::new())?;
+            let relative = work.top.portable_link(&visited.path, text.as_bytes());
+            let target = relative.and_then(|relative| resolve(split(&visited.path).0, &relative));
+            self.links.extend(target.map(|target| (to, target)));
+        }
+        Ok(())
+    }
+
+    /// Lets a moved link lead to its old target, wherever that is after the move.
+    fn mend_link(&self, link: &[u8], old_target: &[u8]) -> io::Result<()> {
+        let moved = self.target_of(old_target);
+        let has_stayed = stat(self.work, &moved).is_none() && stat(self.work, old_target).is_some();
+        let (above, name) = split(link);
+        let folder = open_below(&self.work.top.folder, above)?;
+        unlinkat(&folder, name, AtFlags::empty())?;
+        Ok(symlinkat(way(above, if has_stayed { old_target } else { &moved }), &folder, name)?)
+    }
+}
+
+/// The relative path from a folder to a file.
+fn way(from: &[u8], to: &[u8]) -> Vec<u8> {
+    let [from, to]: [Vec<&[u8]>; 2] = [from, to]
+        .map(|path| path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).collect());
+    let shared = from.iter().zip(&to).take_while(|(one, other)| one == other).count();
+    let mut names = vec![&b".."[..]; from.len() - shared];
+    names.extend(&to[shared..]);
+    if names.is_empty() { b".".into() } else { names.join(&b'/') }
+}
+
+fn stat(work: &WorkFolder, path: &[u8]) -> Option<Stat> {
+    statat(&work.top.folder, path, AtFlags::SYMLINK_NOFOLLOW).ok()
 }
 
 /// Opens a folder of the task, and creates what is missing of its path. Follows no link.
