@@ -23,7 +23,7 @@ pub(crate) use self::cuda::{CudaError, NOT_READY as FABRIC_NOT_READY};
 pub(crate) use self::mask::Mask;
 pub(crate) use self::nvml::driver::overruns_process_lists;
 pub(crate) use self::nvml::files::is_jetson;
-pub(crate) use self::nvml::{Host, Nvml};
+pub(crate) use self::nvml::{Host, Nvml, limits};
 pub(crate) use self::probe::{Findings, HidingVerdict, Order, PROBE, Probe, UserIds, probe_main};
 pub(crate) use self::simulated::Simulated;
 

@@ -64,6 +64,8 @@ pub(crate) mod secret;
 pub mod service;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "the simulator has no streams"))]
 pub(crate) mod service_call;
+#[doc(hidden)]
+pub mod sharing;
 #[cfg(feature = "daemon")]
 pub(crate) mod shell_command;
 pub mod signed;

@@ -19,7 +19,7 @@ mod supervisor;
 pub(crate) use self::backend::Backend;
 pub(crate) use self::backend::process_backend::ProcessBackend;
 pub(crate) use self::backend::recovery::Recovered;
-pub(crate) use self::backend::supervisor_pool::SupervisorPool;
+pub(crate) use self::backend::supervisor_pool::{NewSupervisor, SupervisorPool};
 pub(crate) use self::backend::task::{Event, StartError, Task, TaskControl};
 pub(crate) use self::os::account::{Account, OwnId};
 pub(crate) use self::os::control_groups::ControlGroups;

@@ -19,6 +19,7 @@ use self::attempts::earlier;
 use self::blocked::{after, at_limit, held};
 pub use self::denied::denied;
 pub use self::gang::no_part;
+pub(crate) use self::gpus::{enforced_share, measured_runs};
 pub use self::gpus::{excess, gpu_reason, lost_gpu, share, shared_gpus};
 pub(crate) use self::gpus::{gpu_model, on_gpus};
 use self::mesh::not_allowed;

@@ -102,7 +102,8 @@ pub(crate) struct JobOptions {
     /// Minimum memory of each GPU, e.g. 40G (GiB)
     #[arg(long, value_parser = memory_size::parse, value_name = "SIZE")]
     pub(crate) gpu_mem: Option<u64>,
-    /// Share each GPU with other jobs; --gpu-mem sets how much of its memory this job gets
+    /// Let small runs fill a GPU together: gpuvine measures what they need. With --gpu-mem, the job
+    /// gets that much of a GPU that any user may share
     #[arg(long)]
     pub(crate) share: bool,
     /// Minimum CUDA compute capability of each GPU, e.g. 8.0

@@ -3,6 +3,8 @@
 #[cfg(feature = "daemon")]
 pub(crate) mod disk_watch;
 pub mod gpu_watch;
+#[doc(hidden)]
+pub mod harm;
 pub mod input;
 pub mod ledger;
 pub mod stream;

@@ -27,7 +27,6 @@ pub mod stream;
 mod tests;
 
 pub use self::array::ArrayProgress;
-#[cfg(feature = "daemon")]
 pub(crate) use self::array::family_of;
 pub use self::gang::GangProgress;
 #[cfg(feature = "daemon")]
@@ -137,7 +136,10 @@ impl JobSpec {
 
     /// Whether its user allows that it runs more than once.
     pub fn may_restart(&self) -> bool {
-        self.start.retries > 0 || self.leaves_lost_nodes() || self.is_preemptible()
+        self.start.retries > 0
+            || self.leaves_lost_nodes()
+            || self.is_preemptible()
+            || self.measures_share()
     }
 
     /// Where it was submitted, if it can get another home.
@@ -169,7 +171,7 @@ impl JobSpec {
             // A temporary node goes without any fault of the job.
             ExitStatus::Lost => REQUEUES_MAX,
             ExitStatus::Requeued if self.is_preemptible() => usize::MAX,
-            ExitStatus::Requeued if self.detached => REQUEUES_MAX,
+            ExitStatus::Requeued if self.detached || self.measures_share() => REQUEUES_MAX,
             ExitStatus::Requeued => 0,
             ExitStatus::Code(code) if self.details().no_retry_on.map(i32::from) == Some(code) => 0,
             ExitStatus::Code(_) | ExitStatus::Signal(_) => self.start.retries as usize,

@@ -19,6 +19,7 @@ mod records;
 mod route;
 mod scheduling;
 mod servers;
+mod sharing;
 pub mod snapshot;
 mod temporary;
 #[cfg(test)]

@@ -5,3 +5,4 @@ pub mod controller;
 pub(crate) mod eligibility;
 pub mod placement;
 pub mod queue;
+pub(crate) mod sharing;

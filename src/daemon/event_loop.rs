@@ -432,6 +432,12 @@ impl EventLoop {
             // Handled in `run`.
             Request::Leave(_) => {}
             Request::CudaMax(version) => self.node.set_cuda_max(version),
+            Request::EnforcesShares(does) => {
+                self.with_core(|node, clocks, out| node.set_enforces_shares(does, clocks, out));
+            }
+            Request::RunReading(reading) => {
+                self.with_core(|node, clocks, out| node.measure_runs(&reading, clocks, out));
+            }
             Request::Looking(reply) => _ = reply.send(self.begin_to_look()),
             Request::Metrics(reply) => drop(reply.send(self.node_counts(now))),
             Request::Offer { mut offer, reply } => {

@@ -23,6 +23,7 @@ pub(super) mod local_tasks;
 pub(super) mod metrics;
 pub(super) mod moving;
 mod owner;
+pub(super) mod sharing;
 mod stages;
 pub(super) mod starting;
 pub(super) mod team;
@@ -52,6 +53,7 @@ use crate::model::limits::ENDED_MAX;
 use crate::model::mandate::Submitter;
 use crate::model::replica::TaskHome;
 use crate::model::service_call::Pass;
+use crate::model::sharing::Run;
 use crate::model::signed::Signed;
 use crate::model::stream::{
     Frame, Latest, Offer, Offsets, Output, Progress, ProtocolError, ToExecutor, ToHome,
@@ -210,7 +212,9 @@ impl Executor {
         // Each element of a batch has the whole time limit, but none starts after `BATCH_TIME`.
         let before = if offer.batch.is_some() { BATCH_TIME } else { Duration::ZERO };
         let least_run = self.launcher.extra.least_run_time.unwrap_or(LEAST_RUN);
-        let terms = LeaseTerms::new(offer.command.grace_secs(), least_run, offer.restarts);
+        let run = offer.command.measured_command().map(|it| Run::new(it, offer.restarts));
+        let terms =
+            LeaseTerms::new(offer.command.grace_secs(), least_run, offer.restarts).with_run(run);
         let rest = (before + self.launcher.grace_of(terms.grace_secs)).as_secs();
         let max_secs = offer.command.time_limit.map(|limit| limit.secs.saturating_add(rest));
         ledger::Offer {
@@ -387,6 +391,7 @@ impl Executor {
                 Order::Stop { now } => {
                     let grace =
                         if now { Duration::ZERO } else { self.launcher.grace_of(task.grace_secs) };
+                    task.sharing.note_cancelled();
                     task.stop(grace).await;
                 }
                 Order::Acknowledge => {

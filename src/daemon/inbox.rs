@@ -48,6 +48,9 @@ pub(crate) enum Request {
     Service(service::Input),
     /// The newest major version of CUDA that tasks can use.
     CudaMax(Option<u8>),
+    /// Whether the driver limits the GPU memory of tasks.
+    EnforcesShares(bool),
+    RunReading(ledger::RunReading),
     /// Where the results of a job are, if this node has the record of its end.
     Locate(JobId, oneshot::Sender<Option<Whereabouts>>),
     /// This home's unended jobs that have a plan.

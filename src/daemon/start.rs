@@ -26,8 +26,8 @@ use super::event_loop::OwnServices;
 use super::event_loop::{EventLoop, job_secrets};
 use super::executor::Executor;
 use super::executor::departure::Departure;
-use super::executor::gpu_watch;
 use super::executor::launch::Launcher;
+use super::executor::{gpu_watch, sharing};
 use super::files::Files;
 use super::home::attachment::RECONNECT_WITHIN;
 use super::home::deliveries::Deliveries;
@@ -352,6 +352,8 @@ fn hostname() -> String {
 
 /// Follows what tasks and the owner's programs do on the GPUs.
 fn watch_gpus(launcher: Arc<Launcher>, config: &Config) {
+    spawn::task(sharing::measure(Arc::clone(&launcher)));
+    spawn::task(sharing::try_limits(Arc::clone(&launcher)));
     spawn::task(gpu_watch::guard_memory(Arc::clone(&launcher)));
     spawn::task(gpu_watch::run(Arc::clone(&launcher), config.end_idle_after));
     spawn::task(async move { launcher.lender.follow(&launcher.gpus, &launcher.inbox).await });

@@ -20,7 +20,6 @@ use crate::model::exit_status::ExitStatus;
 use crate::model::id::SIMULATED_GPU;
 use crate::model::id::{GpuUuid, JobId, NodeId};
 use crate::model::report::{Gpu, LeaseView, NO_SENIORITY};
-use crate::model::request::Need;
 use crate::model::stream::GpuFigures;
 use crate::model::time::{Duration, WallTime};
 use crate::model::user_rule::Booking;
@@ -213,7 +212,7 @@ fn gpu(node: &NodeSnapshot, gpu: &Gpu, load: &GpuLoad) -> GpuView {
             job: lease.shown_job().to_string(),
             name: lease.name.clone(),
             owner: lease.owner.clone(),
-            memory_bytes: lease.share_bytes?,
+            memory_bytes: lease.share_bytes.or_else(|| peak_beside_others(gpu, lease))?,
         })
     };
     GpuView {
@@ -239,6 +238,12 @@ fn gpu(node: &NodeSnapshot, gpu: &Gpu, load: &GpuLoad) -> GpuView {
         why: messages::gpu_reason(node, gpu, &processes),
         processes,
     }
+}
+
+/// What a run with `--share` has taken of a GPU so far, if it has neighbours.
+fn peak_beside_others(gpu: &Gpu, lease: &LeaseView) -> Option<u64> {
+    let run = lease.terms().run.filter(|_| !gpu.other_leases.is_empty())?;
+    Some(run.measured.unwrap_or_default().size.gpu_bytes())
 }
 
 fn attempt(earlier: &EarlierAttempt) -> AttemptView {
@@ -293,14 +298,14 @@ fn array(array: &ArraySnapshot) -> ArrayView {
     }
 }
 
-fn gang(gang: &GangSnapshot, need: &Need) -> GangView {
+fn gang(gang: &GangSnapshot, job: &JobSnapshot) -> GangView {
     let task = |task: &RankSnapshot| RankView {
         node_name: task.place.as_ref().map(|place| place.node.name.clone()).unwrap_or_default(),
         gpus: task
             .place
             .iter()
             .flat_map(|place| &place.gpus)
-            .map(|gpu| gpu_name(gpu, need))
+            .map(|gpu| gpu_name(gpu, job))
             .collect(),
         state: task.state,
         exit_code: task.exit_code,
@@ -313,8 +318,10 @@ fn gang(gang: &GangSnapshot, need: &Need) -> GangView {
 }
 
 /// For example `0 (A100)`, or `0 (A100, 12 GiB of it, not enforced)` if the job shares it.
-fn gpu_name((uuid, slot): &(GpuUuid, Option<(u32, String)>), need: &Need) -> String {
-    let share = need.share_of(uuid).map(|share| format!(", {}", messages::share(share)));
+fn gpu_name((uuid, slot): &(GpuUuid, Option<(u32, String)>), job: &JobSnapshot) -> String {
+    let text =
+        if job.details().is_share_enforced { messages::enforced_share } else { messages::share };
+    let share = job.need.share_of(uuid).map(|share| format!(", {}", text(share)));
     match slot {
         Some((index, model)) => format!("{index} ({model}{})", share.unwrap_or_default()),
         None => uuid.0.clone(),
@@ -340,7 +347,7 @@ pub(super) fn job(job: &JobSnapshot) -> JobView {
         priority: job.priority,
         node: node.map(|node| node.id.to_string()),
         node_name: node.map(|node| node.name.clone()),
-        gpus: gpus.iter().map(|gpu| gpu_name(gpu, &job.need)).collect(),
+        gpus: gpus.iter().map(|gpu| gpu_name(gpu, job)).collect(),
         gpu_uuids: gpus.iter().map(|(uuid, _)| uuid.0.clone()).collect(),
         gpu_share_bytes: gpus.iter().find_map(|(uuid, _)| job.need.share_of(uuid)),
         attempt: job.attempt().0,
@@ -365,7 +372,7 @@ pub(super) fn job(job: &JobSnapshot) -> JobView {
         record_only_here: false,
         warnings: None,
         array: job.array.as_ref().map(array),
-        gang: job.gang.as_ref().filter(|_| job.element.is_none()).map(|it| gang(it, &job.need)),
+        gang: job.gang.as_ref().filter(|_| job.element.is_none()).map(|it| gang(it, job)),
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod amd;
 mod nccl;
+mod share;
 
 use std::process::{Output, Stdio};
 
@@ -153,6 +154,9 @@ impl Jobs<'_> {
             }
         }
         found.extend(working().next().map(driver_version));
+        if let Some(findings) = working().next().filter(|_| whole > 0) {
+            found.push(self.try_share(findings.driver_version.as_deref(), &order).await);
+        }
         found
     }
 
@@ -218,6 +222,9 @@ impl Jobs<'_> {
         let spawned = self.run(gpus).and_then(|mut command| {
             if order.is_for_amd {
                 command.arg("--gpu-model=AMD");
+            }
+            if order.excess_bytes.is_some() {
+                command.args(["--share", "--gpu-mem", share::SHARE]);
             }
             command.arg("--").arg(&self.setup.program).arg(PROBE);
             command.arg(serde_json::to_string(order)?).spawn()

@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 /// `CUDA_ERROR_SYSTEM_NOT_READY`: GPUs behind an NVSwitch wait for the Fabric Manager.
 pub(crate) const NOT_READY: i32 = 802;
 
+/// `CUDA_ERROR_OUT_OF_MEMORY`
+const OUT_OF_MEMORY: i32 = 2;
 /// Bytes that are written to each GPU and read back.
 const TEST_BYTES: usize = 16 << 20;
 const TEST_VALUE: u8 = 0xa5;
@@ -118,6 +120,15 @@ impl Cuda {
         match read == vec![TEST_VALUE; TEST_BYTES] {
             true => Ok(()),
             false => Err(CudaError::new("its memory returns other bytes than were written")),
+        }
+    }
+
+    /// Whether the current context can take so much more memory.
+    pub(super) fn can_take(&self, bytes: usize) -> Result<bool, CudaError> {
+        let mut memory = 0;
+        match call!(self, "cuMemAlloc_v2", &raw mut memory => *mut u64, bytes => usize) {
+            Err(CudaError { code: Some(OUT_OF_MEMORY), .. }) => Ok(false),
+            other => other.map(|()| true),
         }
     }
 

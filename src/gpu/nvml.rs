@@ -9,6 +9,7 @@
 
 pub(super) mod driver;
 pub(super) mod files;
+pub(crate) mod limits;
 mod raw;
 #[cfg(test)]
 mod tests;

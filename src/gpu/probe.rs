@@ -43,6 +43,8 @@ pub(crate) struct Order {
     /// Whether it runs as a job: it uses the memory of each GPU, and keeps them until its standard
     /// input ends.
     pub(crate) allocates: bool,
+    /// Bytes that such a job then tries to take in addition, which are more than its share.
+    pub(crate) excess_bytes: Option<usize>,
     /// Whether it runs as a job with GPUs of AMD. It prints [`AmdFindings`] then.
     pub(crate) is_for_amd: bool,
     /// How it tries one GPU outside of a job, if it does.
@@ -89,6 +91,9 @@ pub(crate) struct Findings {
     /// In a job: the version of the driver that its node has told it.
     #[serde(default)]
     pub(crate) driver_version: Option<String>,
+    /// Whether it has got the [`Order::excess_bytes`], if that was tried.
+    #[serde(default)]
+    pub(crate) has_exceeded: Option<bool>,
     /// The device files of the whole GPUs in `driver`, by their UUIDs.
     #[serde(default)]
     device_files: BTreeMap<String, Vec<PathBuf>>,
@@ -114,6 +119,7 @@ impl Findings {
             nccl: None,
             calls_of_nccl: None,
             driver_version: None,
+            has_exceeded: None,
             device_files: BTreeMap::new(),
             cannot_hide: false,
         }
@@ -256,6 +262,8 @@ fn examine(order: &Order, hide: HideGpus) -> Findings {
 
     let started = start_cuda(order);
     let cuda_max = started.as_ref().ok().and_then(|(library, _)| library.major_version().ok());
+    let excess = started.as_ref().ok().zip(order.excess_bytes);
+    let has_exceeded = excess.and_then(|((library, _), bytes)| library.can_take(bytes).ok());
     let cuda = started.map(|(_, gpus)| gpus);
     let count = cuda.as_ref().map_or(0, Vec::len);
     let nccl = if order.allocates && count > 0 { cuda::connect(count, nvml) } else { None };
@@ -268,6 +276,7 @@ fn examine(order: &Order, hide: HideGpus) -> Findings {
         nccl,
         calls_of_nccl: is_like_task.then(|| call_like_nccl(nvml)),
         driver_version: std::env::var("GPUVINE_GPU_DRIVER").ok(),
+        has_exceeded,
         device_files,
         cannot_hide: false,
     }

@@ -163,6 +163,12 @@ pub struct Details {
     /// and the following ones.
     #[serde(skip_serializing_if = "is_default")]
     pub grace_secs: Option<u32>,
+    /// Whether it has `--share` without a size.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) measures_share: bool,
+    /// Whether its node keeps it from taking more than its share of a GPU's memory.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) is_share_enforced: bool,
     /// Whether it belongs to a `gpuvine run`, and has holders like a detached job.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) lasts: bool,
@@ -272,6 +278,8 @@ impl Details {
             partition,
             account,
             grace_secs,
+            measures_share: self.measures_share,
+            is_share_enforced: self.is_share_enforced,
             lasts: self.lasts,
             is_to_detach: self.is_to_detach,
             interruptions,
@@ -310,7 +318,7 @@ impl Details {
         self.failing_nodes.clear();
         self.unfit = None;
         self.running = None;
-        self.shares_task = false;
+        (self.shares_task, self.is_share_enforced) = (false, false);
         (self.copied_inputs, self.has_lost_unnamed) = (None, false);
         (self.lends_files, self.lasts, self.is_to_detach) = (false, false, false);
         let is_too_long = |options: &mut Vec<String>| {

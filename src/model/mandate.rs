@@ -40,13 +40,15 @@ impl Submitter {
             checked: self.terms.checked,
             requirements: self.terms.requirements,
             avoided: self.terms.avoided,
+            elements: self.terms.elements,
+            run: self.terms.run,
         }
     }
 
     /// The terms of the job, if this is the submitter of a lease.
     pub(crate) const fn lease_terms(self) -> LeaseTerms {
-        let Terms { grace_secs, protected_secs, gives_way, .. } = self.terms;
-        LeaseTerms { grace_secs, protected_secs, gives_way }
+        let Terms { grace_secs, protected_secs, gives_way, run, .. } = self.terms;
+        LeaseTerms { grace_secs, protected_secs, gives_way, run }
     }
 
     /// Whether the job has agreed to give way.

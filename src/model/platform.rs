@@ -34,6 +34,9 @@ pub struct Platform {
     /// The newest major version of CUDA that its tasks can use. Versions before 0.5 do not say.
     #[serde(skip_serializing_if = "is_default")]
     pub cuda_max: Option<u8>,
+    /// Whether its driver keeps a task from taking more than its share of a GPU's memory.
+    #[serde(skip_serializing_if = "is_default")]
+    pub enforces_shares: bool,
 }
 
 impl Signed<Report> {

@@ -375,7 +375,10 @@ impl Gpu {
 
     /// The part of something that a lease has, if the whole belongs to the GPU.
     pub fn part_of(&self, lease: &LeaseView, whole: u64) -> u64 {
-        let Some(share) = lease.share_bytes else { return whole };
+        let Some(share) = lease.share_bytes else {
+            // Runs that are measured have equal parts.
+            return whole / self.leases().count().max(1) as u64;
+        };
         let all = card_memory(self.memory_bytes);
         // Nobody else gets the GPU whole, so a small share counts as the smallest that always fits.
         let share = share.max(lease.excess_bytes.unwrap_or(0)).max(all / SHARES_MAX as u64);

@@ -51,7 +51,14 @@ impl ResourceRequest {
     }
 
     pub(crate) fn is_short(&self) -> bool {
-        self.time_limit_secs.is_some_and(|secs| secs <= SHORT.as_secs())
+        let runs = u64::from(self.terms().elements.max(1));
+        self.time_limit_secs.is_some_and(|secs| secs.saturating_mul(runs) <= SHORT.as_secs())
+    }
+
+    /// Whether it is for a run that may join other runs on their GPU.
+    pub(crate) fn may_join(&self) -> bool {
+        let has_one_gpu = self.gpus() == 1 && self.need.takes_whole_gpus() && !self.need.exclusive;
+        has_one_gpu && self.terms().run.is_some_and(|run| !run.is_repeated)
     }
 
     /// The number of GPUs on all nodes.

@@ -16,6 +16,7 @@ use crate::model::files::{FileHash, JobFiles};
 use crate::model::id::{Attempt, JobId, SpecHash};
 use crate::model::memory_size;
 use crate::model::results::Carried;
+use crate::model::sharing::CommandId;
 use crate::model::time::Duration;
 
 /// What a task runs. Arguments and variables are bytes that are never parsed or quoted again.
@@ -152,6 +153,8 @@ pub struct SharedSpec {
     /// Whether only a node can tell if it would start the task.
     #[serde(skip)]
     pub(crate) needs_preflight: bool,
+    #[serde(skip)]
+    pub(crate) measured_command: Option<CommandId>,
 }
 
 impl SharedSpec {
@@ -166,6 +169,7 @@ impl SharedSpec {
             grace_secs: spec.grace_secs(),
             is_replica,
             needs_preflight,
+            measured_command: options.measured_command,
             spec: Arc::new(spec),
         }
     }

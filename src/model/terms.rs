@@ -7,6 +7,7 @@ pub use super::compat::terms::{CheckedNodes, Terms};
 pub use super::compat::variables::PREEMPTIBLE;
 use super::id::{GpuUuid, NodeId};
 use super::requirements::{AvoidedNodes, Requirements, Unfit};
+use super::sharing::Run;
 use super::time::{Duration, WallTime};
 
 /// The default and the highest value of `--grace`. Another job waits for so long.
@@ -14,7 +15,7 @@ pub const GRACE_SECS: u32 = 60;
 /// See [`GRACE_SECS`].
 pub const GRACE_SECS_MAX: u32 = 30 * 60;
 
-/// A job is short if its time limit is at most this.
+/// A job is short if its time limit is at most this, and an array if those of all its elements are.
 pub const SHORT: Duration = Duration::from_mins(15);
 
 /// The default of the setting `least_run_time`.
@@ -41,6 +42,10 @@ pub(crate) struct RequestTerms {
     pub(crate) requirements: Requirements,
     /// The nodes that the job gets only if no other node could run it.
     pub(crate) avoided: AvoidedNodes,
+    /// The size of the array, if the request is for some of its elements.
+    pub(crate) elements: u32,
+    /// Set if the job has `--share` without a size.
+    pub(crate) run: Option<Run>,
 }
 
 impl RequestTerms {
@@ -59,6 +64,8 @@ pub struct LeaseTerms {
     pub(crate) protected_secs: u32,
     /// Whether the task was told to give way.
     pub(crate) gives_way: bool,
+    /// Set if the job has `--share` without a size.
+    pub(crate) run: Option<Run>,
 }
 
 impl LeaseTerms {
@@ -67,7 +74,13 @@ impl LeaseTerms {
         let secs = least_run.as_secs().saturating_mul(restarts.min(LEAST_RUNS_MAX - 1) + 1);
         let protected_secs =
             grace_secs.map_or(0, |_| u32::try_from(secs.max(1)).unwrap_or(u32::MAX));
-        Self { grace_secs, protected_secs, gives_way: false }
+        Self { grace_secs, protected_secs, ..Self::default() }
+    }
+
+    /// The same terms for a task that may be a measured run.
+    #[must_use]
+    pub const fn with_run(self, run: Option<Run>) -> Self {
+        Self { run, ..self }
     }
 
     /// Whether the job has agreed to give way.
@@ -87,14 +100,16 @@ impl From<RequestTerms> for Terms {
             checked: terms.checked,
             requirements: terms.requirements,
             avoided: terms.avoided,
+            elements: terms.elements,
+            run: terms.run,
             ..Self::default()
         }
     }
 }
 
 impl From<LeaseTerms> for Terms {
-    fn from(LeaseTerms { grace_secs, protected_secs, gives_way }: LeaseTerms) -> Self {
-        Self { grace_secs, protected_secs, gives_way, ..Self::default() }
+    fn from(LeaseTerms { grace_secs, protected_secs, gives_way, run }: LeaseTerms) -> Self {
+        Self { grace_secs, protected_secs, gives_way, run, ..Self::default() }
     }
 }
 

@@ -71,6 +71,8 @@ pub(crate) struct TaskContext<'a> {
     pub(crate) machine: MachineNeed,
     /// Memory that it may use of each, in bytes, if others share them.
     pub(crate) share_bytes: Option<u64>,
+    /// Whether it has `--share` without a size.
+    pub(crate) is_measured: bool,
     /// The task's private folder.
     pub(crate) work: &'a std::path::Path,
     /// Variables of the account that the task runs as: HOME, USER and the like.
@@ -104,7 +106,7 @@ pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<V
         variables.push(pair("OMP_NUM_THREADS", &context.machine.cpus));
     }
     variables.extend(context.team.into_iter().flat_map(TeamContext::interfaces));
-    if context.share_bytes.is_some() {
+    if context.share_bytes.is_some() || context.is_measured {
         // Otherwise JAX and TensorFlow take most of the GPU's memory when they start.
         variables.push(pair("XLA_PYTHON_CLIENT_PREALLOCATE", "false"));
         variables.push(pair("TF_FORCE_GPU_ALLOW_GROWTH", "true"));
@@ -312,6 +314,7 @@ mod tests {
             node_variables: &[("CUDA_HOME".into(), "/opt/cuda".into())].into(),
             machine: MachineNeed { cpus: 8, memory_bytes: 32 << 30 },
             share_bytes: Some(12 << 30),
+            is_measured: false,
             work,
             account: &[pair("HOME", "/home/ada")],
         };

@@ -40,6 +40,8 @@ pub(super) const STDIN_MAX: u64 = 256 * 1024;
 pub(super) enum ToSupervisor {
     /// Start this task.
     Start(Box<Start>),
+    /// Before a task: answer with [`ToDaemon::Process`].
+    Identify,
     /// Input for the task.
     Stdin(serde_bytes::ByteBuf),
     /// End of the input.
@@ -257,6 +259,8 @@ pub(super) enum ToDaemon {
     },
     /// The first message of a supervisor with its own namespaces: it is ready for a task.
     Isolated,
+    /// The id of the supervisor's process, as the daemon sees it. It is in its control group.
+    Process(u32),
     /// After the element that is running, no further one of the batch is started.
     LastElement(LastElement),
 }

@@ -126,7 +126,7 @@ fn run_tasks(
     let _ = context.group.as_ref().map(Group::enter);
     // A supervisor may be created before there is a task, so that the task need not wait for it.
     // Without a task, it ends together with its daemon.
-    while let Some(mut start) = control.next_start()? {
+    while let Some(mut start) = control.next_start(context.pid())? {
         // Take the task before anything is started: a daemon that restarts cancels tasks that no
         // supervisor has taken, and relies on them never starting.
         let started = context
@@ -447,7 +447,7 @@ impl<'a> Supervisor<'a> {
         self.control.write();
         while let Some(message) = self.control.receive() {
             match message {
-                ToSupervisor::Start(_) => {}
+                ToSupervisor::Identify | ToSupervisor::Start(_) => {}
                 ToSupervisor::Stdin(bytes) => self.running.child.queue(&bytes),
                 ToSupervisor::StdinEof => self.running.child.end_stdin(),
                 ToSupervisor::HomeConfirmed(at) => self.timer.home_confirmed(at),

@@ -2,6 +2,7 @@
 
 mod baselines;
 mod cluster;
+mod light;
 mod plot;
 #[cfg(test)]
 mod tests;
@@ -45,6 +46,10 @@ pub(crate) struct Replay {
     /// Share of the jobs that agree to interruptions, each of which costs 60 s
     #[arg(long, value_name = "0..1", default_value_t = 0.0, value_parser = share)]
     preemptible: f64,
+    /// Share of the users whose jobs with one GPU are light, and have `--share`
+    #[arg(long, value_name = "0..1", default_value_t = 0.0, value_parser = share)]
+    #[arg(conflicts_with = "preemptible")]
+    light: f64,
     /// Give the jobs of less than 15 minutes `--time 15m`
     #[arg(long)]
     short_time: bool,
@@ -91,6 +96,7 @@ impl Replay {
         let nodes: Vec<u32> =
             firsts.map(|first| self.gpus_per_node.min(self.gpus - first)).collect();
         self.prepare(&mut jobs, &nodes).map_err(in_file)?;
+        light::choose(&mut jobs, self.light, self.vary.unwrap_or(0));
         let bar = ProgressBar::new(jobs.len() as u64);
         let replayed = cluster::replay(&jobs, &nodes, &bar);
         bar.finish_and_clear();

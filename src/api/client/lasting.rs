@@ -71,6 +71,11 @@ impl Client {
 impl Submit {
     /// Whether the job may start again after a failure, or after the loss of its node.
     pub(crate) const fn may_restart(&self) -> bool {
-        self.retries.is_some() || self.contact_limit.is_some()
+        self.retries.is_some() || self.contact_limit.is_some() || self.measures_share()
+    }
+
+    /// Whether the job has `--share` without a size.
+    pub(crate) const fn measures_share(&self) -> bool {
+        self.shared && self.gpu_memory_bytes.is_none()
     }
 }

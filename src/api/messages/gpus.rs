@@ -5,11 +5,13 @@ use crate::api::JobView;
 use crate::core::executor::gpu_watch::Condition;
 use crate::core::node::snapshot::{GpuStatus, NodeSnapshot};
 use crate::core::scheduler::placement::is_later_spelling;
+use crate::core::scheduler::sharing::measured;
 use crate::model::card::{card_memory, is_amd};
 use crate::model::compat::reasons::Fault;
 use crate::model::id::SIMULATED_GPU;
-use crate::model::report::{Gpu, GpuHealth, GpuProcess, Report};
+use crate::model::report::{Gpu, GpuHealth, GpuProcess, LeaseView, Report};
 use crate::model::request::{Best, Need};
+use crate::model::sharing::RunSize;
 
 /// The model of the GPU with this UUID. A simulated GPU is called so.
 pub(crate) fn gpu_model(uuid: &str, model: &str) -> String {
@@ -35,6 +37,33 @@ pub fn share(bytes: u64) -> String {
     format!("{} of it, not enforced", gib(bytes))
 }
 
+/// The same for a node whose driver limits the job to that part.
+pub(crate) fn enforced_share(bytes: u64) -> String {
+    format!("{} of it", gib(bytes))
+}
+
+/// What the nodes have measured of the runs of a job, e.g. `measured: up to 2.2 GiB and 12% load
+/// for a run; 6 runs on 2 GPUs`. `None` if the job has no such runs.
+pub(crate) fn measured_runs<'a>(
+    gpus: impl Iterator<Item = &'a Gpu>,
+    is_of_job: impl Fn(&LeaseView) -> bool,
+) -> Option<String> {
+    let own = |gpu: &'a Gpu| gpu.leases().filter(|lease| is_of_job(lease));
+    let gpus: Vec<&Gpu> = gpus.filter(|gpu| own(gpu).next().is_some()).collect();
+    let used = largest_run(gpus.iter().flat_map(|gpu| own(gpu)))?;
+    let runs = gpus.iter().flat_map(|gpu| gpu.leases()).count();
+    Some(format!("measured: {used}; {} on {}", number(runs, "run"), number(gpus.len(), "GPU")))
+}
+
+fn largest_run<'a>(leases: impl Iterator<Item = &'a LeaseView>) -> Option<String> {
+    let size = leases.filter_map(measured).map(|run| run.size).reduce(RunSize::at_least)?;
+    Some(format!("up to {} and {}% load for a run", gib(size.gpu_bytes()), size.gpu_load))
+}
+
+pub(super) fn number(number: usize, thing: &str) -> String {
+    count(u32::try_from(number).unwrap_or(u32::MAX), thing)
+}
+
 /// Says that a task uses more of a GPU than its share.
 pub fn excess(used: u64, share: u64) -> String {
     format!("uses {} of GPU memory, more than its share of {}", gib(used), gib(share))
@@ -53,15 +82,20 @@ pub(super) fn has_both_makers(models: &[String]) -> bool {
 }
 
 /// For example `24 GiB of 80 GiB shared by 2 tasks`. `None` if one task has the GPU for itself.
-fn shared(gpu: &Gpu) -> Option<String> {
+fn shared(node: &NodeSnapshot, gpu: &Gpu) -> Option<String> {
     let shares: Vec<u64> = gpu.leases().filter_map(|lease| lease.share_bytes).collect();
     let all = card_memory(gpu.memory_bytes);
     let mut told = Vec::new();
     if !shares.is_empty() {
-        let tasks = count(u32::try_from(shares.len()).unwrap_or(u32::MAX), "task");
+        let tasks = number(shares.len(), "task");
         // The report of another node may say anything.
         let used = shares.iter().fold(0, |sum: u64, share| sum.saturating_add(*share));
-        told.push(format!("{} of {} shared by {tasks}, not enforced", gib(used), gib(all)));
+        let is_enforced = node.report.platform().is_some_and(|platform| platform.enforces_shares);
+        let warning = if is_enforced { "" } else { ", not enforced" };
+        told.push(format!("{} of {} shared by {tasks}{warning}", gib(used), gib(all)));
+    }
+    if let Some(used) = largest_run(gpu.leases()) {
+        told.push(format!("{} with --share: {used}", number(gpu.leases().count(), "run")));
     }
     if gpu.lease.is_some() && gpu.foreign_bytes > 0 {
         // Also true for a process that has become a job.
@@ -78,7 +112,7 @@ fn shared(gpu: &Gpu) -> Option<String> {
 /// The GPUs of a node that a task does not have for itself, e.g. `GPU 0: 24 GiB of 80 GiB shared by
 /// 2 tasks`.
 pub fn shared_gpus(node: &NodeSnapshot) -> Option<String> {
-    let shared = |gpu: &Gpu| Some(format!("GPU {}: {}", gpu.index, shared(gpu)?));
+    let shared = |gpu: &Gpu| Some(format!("GPU {}: {}", gpu.index, shared(node, gpu)?));
     let shared: Vec<String> = node.gpus().iter().filter_map(shared).collect();
     (!shared.is_empty()).then(|| list(shared))
 }
@@ -98,7 +132,7 @@ pub fn gpu_reason(node: &NodeSnapshot, gpu: &Gpu, processes: &[GpuProcess]) -> O
         (GpuStatus::Draining, _) => "processes of its task are still ending".into(),
         (GpuStatus::Left, _) => "its node has left the mesh".into(),
         (GpuStatus::Unreachable, _) => "its node does not answer".into(),
-        _ => return shared(gpu),
+        _ => return shared(node, gpu),
     })
 }
 

@@ -58,7 +58,11 @@ pub(super) fn queue_notes(job: &JobSnapshot) -> impl Iterator<Item = String> {
     let all = job.details().interruptions;
     // The last one of a job is told with its attempt.
     let all = all.filter(|it| job.element.is_none() && (it.count > 1 || job.array.is_some()));
-    note.into_iter().chain(all.map(|it| count(it.count, "interruption")))
+    let told = |number| match job.details().grace_secs {
+        None if job.details().measures_share => format!("{} repeated alone", count(number, "run")),
+        _ => count(number, "interruption"),
+    };
+    note.into_iter().chain(all.map(|it| told(it.count)))
 }
 
 pub(super) fn loan(report: &Report) -> Option<String> {

@@ -1,5 +1,6 @@
 //! Text for `gpuvine why`.
 
+use super::gpus::number;
 use super::{
     NO_WHOLE_NODE, array, at_limit, count, drained, earlier, gang, gib, job_reason, need,
     queue_notes, refusals, reservation,
@@ -190,10 +191,6 @@ fn state(job: &JobSnapshot) -> String {
     };
     let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
     format!("{}{place}{since}{reason}", job.state)
-}
-
-fn number(number: usize, thing: &str) -> String {
-    count(u32::try_from(number).unwrap_or(u32::MAX), thing)
 }
 
 #[cfg(test)]

@@ -83,7 +83,7 @@ pub(in crate::cli) fn tell_accepted(submit: &Submit, job: &JobView, printer: &Pr
     let begin = submit.begin.as_ref().map(|begin| format!("; not before {begin}"));
     let held = submit.held.then(|| format!("; held until `gpuvine release {}`", job.id));
     let is_plain = submit.gpu_model.is_none() && submit.gpu_memory_bytes.is_none();
-    let shared = if submit.shared { " --share, not enforced except on MIG slices" } else { "" };
+    let shared = if submit.shared { " --share" } else { "" };
     let gpus = (!is_plain).then(|| format!(" for --gpus {}{shared}", submit.gpu_spec()));
     let options: String = gpus.into_iter().chain(held).chain(begin).chain(limit).collect();
     let told = format!("job {} accepted{options}", job.id);

@@ -134,7 +134,7 @@ fn times(found: &MeshJob) -> String {
             false => format!("waited {}", between(submitted, started.or(ended).or(now))),
         }),
         found.position.map(|place| format!("place {place} in the queue")),
-        expected_start(found).map(|when| format!("expected to start {when}")),
+        expected_start(found).map(|when| format!("starts {when} at the latest")),
         started.filter(|_| is_known).map(|_| match ended {
             Some(_) => format!("ran {}", between(started, ended)),
             None => format!("running for {}", between(started, now)),

@@ -57,7 +57,7 @@ impl Column {
         match self {
             Self::Gpus => ("GPUS", 4, true),
             Self::Waited => ("WAITED", 6, true),
-            Self::Starts => ("STARTS", 9, false),
+            Self::Starts => ("AT LATEST", 9, false),
             Self::Time => ("TIME", 6, true),
             Self::Left => ("LEFT", 6, true),
             Self::Ago => ("AGO", 6, true),
@@ -98,7 +98,7 @@ impl Column {
     }
 }
 
-/// When a waiting job is expected to start, e.g. `in 12m`.
+/// When a waiting job starts at the latest, e.g. `in 12m`.
 pub(super) fn expected_start(job: &MeshJob) -> Option<String> {
     Some(match secs(job.expected_start.as_deref())?.saturating_sub(clock::wall().secs()) {
         0 => "soon".into(),

@@ -8,6 +8,7 @@ use crate::api::client::Client;
 use crate::api::history::{UsageBy, UsageQuery, UsageRow};
 use crate::api::{JobView, messages};
 use crate::cli::output::Printer;
+use crate::core::scheduler::sharing::runs_per_gpu;
 use crate::model::time::{Duration, WallTime};
 
 /// A shorter job has too few samples for a summary, and its end must not be delayed.
@@ -21,16 +22,27 @@ const AT_ONCE: usize = 8;
 
 /// The idle share from which GPUs count as mostly idle.
 const MOSTLY_IDLE: f64 = 0.5;
+/// A shorter wait is not worth a hint.
+const WAITED_FROM_SECS: f64 = 5.0;
+/// A lower peak is the driver's own memory: the runs have not used their GPUs.
+const PEAK_FROM_BYTES: u64 = 256 << 20;
 
 /// One line on how well the job with this id has used its GPUs. `None` if nothing was measured, or
 /// the daemon cannot say.
 pub(in crate::cli) async fn summary(client: &Client, job: &str) -> Option<String> {
-    summary_of(client, UsageQuery { job: Some(job.into()), ..UsageQuery::default() }).await
+    summary_of(client, UsageQuery { job: Some(job.into()), ..UsageQuery::default() })
+        .await
+        .map(|summary| summary.line)
+}
+
+struct Summary {
+    line: String,
+    sum: UsageRow,
 }
 
 /// The same for a known job. Without its time and node, a daemon that is not its home would have
 /// all nodes read their whole history.
-async fn summary_of_ended(client: &Client, job: &JobView) -> Option<String> {
+async fn summary_of_ended(client: &Client, job: &JobView) -> Option<Summary> {
     let submitted: WallTime = job.submitted.as_ref()?.parse().ok()?;
     let has_one_node = job.array.is_none() && job.gang.is_none() && job.earlier.is_empty();
     let query = UsageQuery {
@@ -43,14 +55,26 @@ async fn summary_of_ended(client: &Client, job: &JobView) -> Option<String> {
     summary_of(client, query).await
 }
 
-async fn summary_of(client: &Client, query: UsageQuery) -> Option<String> {
+async fn summary_of(client: &Client, query: UsageQuery) -> Option<Summary> {
     let usage = client.usage(&UsageQuery { by: UsageBy::Job, ..query }).await.ok()?;
     let mut sum = UsageRow::default();
     usage.rows.iter().for_each(|row| sum.add(row));
     let line = describe(&sum)?;
-    Some(match messages::list(usage.silent.iter().map(|node| &node.name)) {
+    let line = match messages::list(usage.silent.iter().map(|node| &node.name)) {
         names if names.is_empty() => line,
         names => format!("{line}; without the figures of {names}"),
+    };
+    Some(Summary { line, sum })
+}
+
+/// What `--share` would have done for an array whose elements have waited for GPUs.
+fn share_hint(job: &JobView, used: &UsageRow) -> Option<String> {
+    let has_waited = job.array.is_some() && used.wait_max_secs >= WAITED_FROM_SECS;
+    let peak = used.memory_peak_bytes.filter(|peak| *peak >= PEAK_FROM_BYTES)?;
+    let load = (used.utilization()? * 100.0).ceil() as u64;
+    let runs = runs_per_gpu(peak, load, used.memory_bytes?);
+    (has_waited && job.gpus_needed == 1 && job.details.service.is_none() && runs > 1).then(|| {
+        format!("its runs have waited for GPUs: with --share, up to {runs} would run on each GPU")
     })
 }
 
@@ -75,14 +99,15 @@ pub(in crate::cli) async fn tell(client: &Client, jobs: &[JobView], printer: &Pr
         return;
     }
     let ask = async |job: &JobView| {
-        let told = summary_of_ended(client, job).await?;
-        Some(format!("GPU use of job {}: {told}", job.id))
+        let Summary { line, sum } = summary_of_ended(client, job).await?;
+        let used = format!("GPU use of job {}: {line}", job.id);
+        Some([used].into_iter().chain(share_hint(job, &sum)).collect::<Vec<_>>())
     };
     let print = async {
         let asked = jobs.iter().filter(|job| deserves_summary(job)).map(ask);
         let mut lines = stream::iter(asked).buffered(AT_ONCE);
         while let Some(line) = lines.next().await {
-            line.iter().for_each(|line| printer.message(line));
+            line.iter().flatten().for_each(|line| printer.message(line));
         }
     };
     // Boxed, because a large future delays the start of `gpuvine run`.
@@ -94,7 +119,7 @@ pub(in crate::cli) async fn of_long_job(client: &Client, job: &JobView) -> Optio
     if !deserves_summary(job) {
         return None;
     }
-    timeout(SUMMARY_WITHIN, summary_of_ended(client, job)).await.ok()?
+    Some(timeout(SUMMARY_WITHIN, summary_of_ended(client, job)).await.ok()??.line)
 }
 
 fn deserves_summary(job: &JobView) -> bool {
@@ -104,7 +129,7 @@ fn deserves_summary(job: &JobView) -> bool {
     // Nodes record the use of an array's tasks, each of which runs several elements.
     let is_whole = !job.id.contains('.');
     // The load of a shared GPU is that of all its jobs.
-    let is_alone = job.gpu_share_bytes.is_none();
+    let is_alone = job.gpu_share_bytes.is_none() && !job.details.measures_share;
     has_gpus
         && is_whole
         && is_alone

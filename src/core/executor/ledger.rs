@@ -7,7 +7,8 @@
 //! controllers at once, a home may have to ask again, but two tasks never get the same GPU.
 //!
 //! Tasks that share a GPU lease a part of its memory. For them, the free memory counts instead of
-//! the number, so that several can start at once.
+//! the number, so that several can start at once. Measured runs of one user lease all of a GPU
+//! together, and each names its number.
 //!
 //! A lease ends when all processes of its task are gone. If SIGKILL does not end them, the task's
 //! GPUs are quarantined until it does; the node's other GPUs stay available.
@@ -15,14 +16,15 @@
 //! In: grants from homes, events of tasks, the GPUs of the machine. Out: an answer to each offer,
 //! and notice when leases change.
 //!
-//! Always true: a GPU has one lease, or several that share its memory and need no more than all of
-//! it; its number only grows; a lease never ends by timeout.
+//! Always true: a GPU has one lease, several that share its memory and need no more than all of it,
+//! or several measured runs of one user; its number only grows; a lease never ends by timeout.
 
 mod denied;
 mod given_up;
 mod latest;
 mod lease;
 mod machine;
+mod measuring;
 mod record;
 mod shares;
 mod slots;
@@ -36,6 +38,8 @@ use self::denied::Denied;
 pub use self::given_up::Trace;
 use self::latest::Latest;
 use self::lease::Lease;
+#[doc(hidden)]
+pub use self::measuring::RunReading;
 pub use self::record::LeaseRecord;
 use self::slots::Slot;
 use crate::model::grant::{Grant, Refusal};
@@ -324,13 +328,7 @@ impl Ledger {
             machine: offer.machine,
             share_bytes: grant.share_bytes,
         };
-        let lease = Lease {
-            record: record.clone(),
-            state: LeaseState::Starting,
-            stuck: None,
-            excess: None,
-        };
-        self.leases.insert(task, lease);
+        self.leases.insert(task, Lease::new(record.clone(), LeaseState::Starting));
         self.remember(task.attempt_id(), &offer.home);
         out.push(Effect::Accept { offer: offer.offer, lease: record, gpus });
         out.push(Effect::Changed);
@@ -387,7 +385,7 @@ impl Ledger {
             if named.contains(&uuid) {
                 return Err(Refusal::Taken { gpu: uuid.clone() });
             }
-            self.admit_to(uuid, *seq, grant.share_bytes)?;
+            self.admit_to(uuid, *seq, offer)?;
             named.push(uuid);
         }
         Ok(())
@@ -411,8 +409,7 @@ impl Ledger {
             slot.untouched = false;
         }
         self.remember(task.attempt_id(), &record.home);
-        self.leases
-            .insert(task, Lease { record, state: LeaseState::Running, stuck: None, excess: None });
+        self.leases.insert(task, Lease::new(record, LeaseState::Running));
         out.push(Effect::Changed);
     }
 

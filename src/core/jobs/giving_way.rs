@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{JobRecord, JobSpec};
 use crate::model::files::FileHash;
+use crate::model::sharing::Run;
 use crate::model::terms::{CheckedNodes, Interruptions, RequestTerms};
 use crate::model::time::{Duration, WallTime};
 
@@ -28,6 +29,11 @@ impl JobSpec {
     pub(crate) fn is_preemptible(&self) -> bool {
         self.grace_secs().is_some()
     }
+
+    /// Whether it has `--share` without a size.
+    pub(super) fn measures_share(&self) -> bool {
+        self.task.as_ref().is_some_and(|task| task.measured_command.is_some())
+    }
 }
 
 impl JobRecord {
@@ -46,6 +52,8 @@ impl JobRecord {
             is_replica: task.is_some_and(|task| task.is_replica),
             checked: task.is_some_and(|task| task.needs_preflight).then_some(checked),
             requirements: self.spec.details().all_requirements(),
+            elements: self.spec.batch.as_ref().map_or(0, |batch| batch.indexes.len()),
+            run: task.and_then(|task| Some(Run::new(task.measured_command?, self.restarts()))),
             ..RequestTerms::default()
         }
     }

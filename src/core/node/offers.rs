@@ -27,7 +27,7 @@ impl Node {
                 self.tell_election(election::Input::Compare(offer.home.node), turn);
             }
         } else if offer.forbidden.is_none() {
-            offer.forbidden = self.refusal(&offer);
+            offer.forbidden = self.refusal(&offer).or_else(|| self.lack_of_room(&offer));
         }
         self.tell_ledger(ledger::Input::Offer(offer), turn);
     }

@@ -8,8 +8,9 @@
 //! A new controller waits before its first grant until every living member has presented its
 //! requests, at most `SETTLE`. This way it knows the old queue first.
 //!
-//! `search.rs` walks the queue. A request that has to wait may make preemptible tasks give way
-//! (`preemption.rs`), or get GPUs reserved (`backfill_reservations.rs`, `overdue.rs`).
+//! `search.rs` walks the queue. A request that has to wait may join other runs on their GPU
+//! (`joining.rs`), make preemptible tasks give way (`preemption.rs`), or get GPUs reserved
+//! (`backfill_reservations.rs`, `overdue.rs`).
 //!
 //! In: the term, messages from homes, changed reports. Out: grants and reasons to wait.
 //!
@@ -22,13 +23,16 @@ mod current;
 mod eligible_nodes;
 mod fleet;
 mod gpus_left;
+mod joining;
 mod machines;
 mod notes;
 mod overdue;
+mod places;
 #[cfg(feature = "daemon")]
 pub(crate) mod prediction;
 mod preemption;
 mod requests;
+mod run_sizes;
 mod running;
 mod search;
 #[cfg(test)]
@@ -43,6 +47,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use self::fleet::Fleet;
 use self::fleet::is_settled;
 use self::overdue::Overdue;
+use self::run_sizes::RunSizes;
 use self::running::Running;
 use self::search::Search;
 use crate::model::renewal::Renewal;
@@ -146,6 +151,7 @@ struct Current {
     favoured: Favoured,
     overdue: Overdue,
     running: Running,
+    run_sizes: RunSizes,
     /// What homes were last told besides the reason to wait, and when.
     standings: BTreeMap<AttemptId, (Standing, Instant)>,
     /// How many requests the last search has gone through.
@@ -305,6 +311,7 @@ impl Controller {
             favoured: Favoured::default(),
             overdue: Overdue::default(),
             running: Running::default(),
+            run_sizes: RunSizes::default(),
             standings: BTreeMap::new(),
             walked: 0,
             searched: now,
@@ -352,6 +359,7 @@ impl Controller {
                 || report.leases().any(|it| it.attempt_id() == attempt)
         };
         leadership.running.retain_on(node, is_alive, now);
+        leadership.run_sizes.learn(report, now);
         for task in preemption::partners(report, fleet) {
             out.extend(leadership.running.ask(task, String::new(), now));
         }

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 pub(crate) use self::bookings::Bookings;
 pub(crate) use self::obstacle::Obstacle;
+use self::obstacle::ShorterTime;
 use super::placement::{ALL, Choice, could_fill, explain_among, fits_always_on, matching};
 use crate::model::id::GpuUuid;
 use crate::model::order::Order as _;
@@ -127,7 +128,10 @@ impl JobTerms<'_> {
         bookings: &Bookings<'a>,
     ) -> Option<Obstacle<'a>> {
         let (holder, booking) = bookings.in_the_way(gpu, self)?;
-        Some(Obstacle::Reserved { report, holder, booking })
+        let cap = max_time_secs(bookings.rules, self.user);
+        let begins_in = booking.from.secs().saturating_sub(bookings.wall.secs());
+        let shorter = ShorterTime::before(begins_in, cap.filter(|_| cap == self.time_limit_secs));
+        Some(Obstacle::Reserved { report, holder, booking, shorter })
     }
 
     /// Whether no reservation keeps the job from a GPU.

@@ -278,6 +278,17 @@ pub fn could_fill(need: &Need, report: &Report) -> bool {
     is_wanted_node(need, report) && matching(need, report).count() >= need.gpus as usize
 }
 
+/// Whether a node would have the GPUs for a need if this one, which is in use, were free.
+pub(super) fn lacks_only(need: &Need, report: &Report, gpu: &Gpu) -> bool {
+    let (gpus, wanted) = usable(need, report);
+    let free = gpus.iter().filter(|other| other.is_free()).count();
+    report.state == NodeState::Serving
+        && is_wanted_node(need, report)
+        && wanted > 0
+        && free + 1 >= wanted
+        && gpus.iter().any(|other| other.uuid == gpu.uuid)
+}
+
 /// Whether so many nodes that stay on could fill a need. Other nodes then do not get the job: it
 /// would stop when they are closed.
 pub(super) fn fits_always_on<'a>(

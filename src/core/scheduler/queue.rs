@@ -24,6 +24,7 @@ use crate::model::id::{NodeId, OrderKey, Term};
 use crate::model::platform::{AvoidedNodes, Platforms, Requirements};
 use crate::model::renewal::Fingerprint;
 use crate::model::request::{Need, WaitReason};
+use crate::model::sharing::Run;
 use crate::model::task::AttemptId;
 use crate::model::time::{Duration, Instant};
 use crate::model::user_rule::{UserRules, groups_of, value_for};
@@ -104,6 +105,7 @@ impl Waiting {
             is_preemptible: self.request.terms().is_preemptible(),
             requirements: self.request.terms().requirements,
             avoided: self.request.terms().avoided,
+            run: self.request.terms().run,
         })
     }
 }
@@ -122,6 +124,7 @@ pub(super) struct Class {
     is_preemptible: bool,
     requirements: Requirements,
     avoided: AvoidedNodes,
+    run: Option<Run>,
 }
 
 /// The priority that admins have given a user, and that of the job within the user's cap.

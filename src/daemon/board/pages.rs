@@ -66,12 +66,14 @@ fn key(job: &ListedJob) -> Key {
     match job.listed_state() {
         JobStatus::Starting => [0, 0, time(view.submitted.as_ref()), id.bits()],
         JobStatus::Running => [0, 1, !time(view.started.as_ref()), id.bits()],
-        JobStatus::Waiting => {
-            let rank = ahead(view).unwrap_or(u32::MAX);
-            [1, rank.into(), time(view.submitted.as_ref()), id.bits()]
-        }
+        JobStatus::Waiting => key_in_queue(job),
         _ => [2, 0, !time(view.ended.as_ref()), id.bits()],
     }
+}
+
+/// The key of a waiting job, or of a running array among the waiting jobs.
+fn key_in_queue(ListedJob { id, view, .. }: &ListedJob) -> Key {
+    [1, ahead(view).unwrap_or(u32::MAX).into(), time(view.submitted.as_ref()), id.bits()]
 }
 
 /// The conditions of a [`JobsQuery`].
@@ -162,18 +164,23 @@ impl Board {
         self.order(at);
         let rows = self.rows.iter().flatten().filter(|row| filter.includes(&row.job));
         let mut rows: Vec<&Row> = rows.collect();
+        let is_queue = filter.states == [JobStatus::Waiting];
+        let key = |row: &Row| if is_queue { key_in_queue(&row.job) } else { row.key };
+        if is_queue {
+            rows.sort_by_cached_key(|row| key(row));
+        }
         let first = match &query.sort {
             Some(column) => {
                 sorting::sort(&mut rows, column, |row| &row.job.view)?;
                 after.map_or(0, |[.., listed]| rows.len().min(listed as usize))
             }
-            None => rows.partition_point(|row| Some(row.key) <= after),
+            None => rows.partition_point(|row| Some(key(row)) <= after),
         };
         let page = &rows[first..rows.len().min(first + limit)];
         let listed = first + page.len();
         let last = if listed < rows.len() { page.last() } else { None };
         let next =
-            last.map(|row| if query.sort.is_some() { [0, 0, 0, listed as u64] } else { row.key });
+            last.map(|row| if query.sort.is_some() { [0, 0, 0, listed as u64] } else { key(row) });
         Ok(JobPage {
             jobs: page.iter().map(|row| self.shown(row, access, at)).collect(),
             total: rows.len(),
@@ -297,7 +304,7 @@ impl Board {
             |row: &Row| ahead(&row.job.view).is_some() && !self.jobs.is_stale(row.job.id);
         let mut queued: Vec<&mut Row> = rows.iter_mut().filter(|row| is_queued(row)).collect();
         // The rows of running arrays come before all waiting jobs.
-        queued.sort_by_key(|row| ahead(&row.job.view));
+        queued.sort_by_cached_key(|row| key_in_queue(&row.job));
         let queue = queued.iter().map(|row| Queued {
             need: &row.job.need,
             nodes: row.job.view.gang.as_ref().map_or(1, |gang| gang.nodes),
@@ -312,7 +319,9 @@ impl Board {
         for (position, row) in (1..).zip(queued) {
             row.position = Some(position);
             // The controller keeps free GPUs from it, for a reason that the estimate does not know.
-            row.expected_start = starts.next().flatten().filter(|start| *start > at);
+            let start = starts.next().flatten().filter(|start| *start > at);
+            // The next element of a running array starts when one of its own ends.
+            row.expected_start = start.filter(|_| row.job.view.state == JobStatus::Waiting);
         }
         self.rows = Some(rows);
     }

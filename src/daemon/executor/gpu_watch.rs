@@ -134,7 +134,7 @@ impl Launcher {
             // An earlier supervisor does not know of the shutdown that has ended its task.
             let _ = self.files.mark_saved(local.task).await;
         }
-        local.explain(outcome)
+        self.repeat_if_harmed(local, local.explain(outcome)).await
     }
 }
 

@@ -32,6 +32,7 @@ use super::gate::Gate;
 use super::lending::Lender;
 use super::local_tasks::{LocalTask, Table};
 use super::owner::user_of;
+use super::sharing::{ShareLimits, Sharing};
 use super::starting::Starting;
 use super::team::{self, Ports, Reached};
 use crate::config::Extra;
@@ -57,9 +58,7 @@ use crate::model::task::{Outcome, TaskId};
 use crate::model::time::{Duration, Instant, WallTime};
 use crate::runtime::environment::gpus::GpuFacts;
 use crate::runtime::environment::team::TeamContext;
-use crate::runtime::{
-    Backend as _, Event, ProcessBackend, Start, StartError, Task, TaskFiles, Unsaved,
-};
+use crate::runtime::{Event, ProcessBackend, Start, StartError, Task, TaskFiles, Unsaved};
 use crate::wire::codec;
 
 /// The answer if a start hangs, and not because of its directory.
@@ -103,6 +102,7 @@ pub(crate) struct Launcher {
     pub(crate) history: History,
     /// Whether tasks are ended that use more than their share of a GPU.
     pub(crate) ends_over_share: bool,
+    pub(crate) share_limits: ShareLimits,
     /// The settings `hide_gpus` and `task_env`.
     pub(crate) hides_gpus: bool,
     pub(crate) variables: BTreeMap<String, String>,
@@ -301,8 +301,9 @@ impl Launcher {
         start.hiding = hiding.cloned();
         // An X server also listens on an abstract socket.
         start.separates_sockets |= is_strict && !start.uses_mps && abstract_sockets::can_separate();
+        let limited = self.prepare_share(record, &mut start.notices).await;
         self.ports.hand_over(task);
-        self.backend.start(task, about, start, project).await
+        self.backend.start_under(limited, (task, about), start, project).await
     }
 
     /// The account of a task, and whose home and cache it gets.
@@ -371,6 +372,7 @@ impl Launcher {
             unsaved,
             ..self.local_task(&about, events.progress.subscribe())
         });
+        self.note_neighbours(&local);
         self.table.insert(Arc::clone(&local));
         self.history.begin(&about.lease, None);
         let fed = Arc::clone(&local);
@@ -476,6 +478,7 @@ impl Launcher {
             ended_because: OnceLock::new(),
             interrupted: OnceLock::new(),
             grace_secs: record.submitter.and_then(|submitter| submitter.lease_terms().grace_secs),
+            sharing: Sharing::of(record),
             keeping: Mutex::new(about.keeping.clone()),
             gate: about
                 .roles

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::gate::Gate;
+use super::sharing::Sharing;
 use super::starting::Starting;
 use crate::core::executor::input::TaskInput;
 use crate::model::id::{GpuUuid, JobId, NodeId};
@@ -57,6 +58,7 @@ pub(crate) struct LocalTask {
     pub(crate) interrupted: OnceLock<Outcome>,
     /// Set if it is preemptible.
     pub(crate) grace_secs: Option<u32>,
+    pub(crate) sharing: Sharing,
     pub(crate) keeping: Mutex<Keeping>,
     /// Set if it is a replica of a service.
     pub(crate) gate: Option<Arc<Gate>>,
@@ -147,6 +149,7 @@ impl LocalTask {
             ended_because: OnceLock::new(),
             interrupted: OnceLock::new(),
             grace_secs: None,
+            sharing: Sharing::default(),
             keeping: Mutex::new(record.keeping),
         }
     }
@@ -398,6 +401,7 @@ mod tests {
             ended_because: OnceLock::new(),
             interrupted: OnceLock::new(),
             grace_secs: None,
+            sharing: Sharing::default(),
             keeping: Mutex::default(),
         })
     }

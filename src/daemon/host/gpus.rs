@@ -137,6 +137,11 @@ impl Latest {
         (self.began, self.conditions.clone())
     }
 
+    /// The version of NVIDIA's driver, if it is known.
+    pub(crate) fn driver_version(&self) -> Option<String> {
+        self.facts.driver_version.clone()
+    }
+
     /// The device files of all GPUs.
     pub(crate) fn files(&self) -> BTreeSet<PathBuf> {
         self.facts.files.values().flatten().cloned().collect()

@@ -62,6 +62,13 @@ pub(crate) fn cpus() -> u32 {
     u32::try_from(cpus.min(allocated)).unwrap_or(u32::MAX)
 }
 
+/// The time for which the machine's CPUs have been idle since its start, all together.
+pub(crate) fn idle_cpu_time() -> std::time::Duration {
+    let uptime = std::fs::read_to_string("/proc/uptime").unwrap_or_default();
+    let secs = uptime.split_whitespace().nth(1).and_then(|secs| secs.parse().ok());
+    secs.and_then(|secs| std::time::Duration::try_from_secs_f64(secs).ok()).unwrap_or_default()
+}
+
 fn parse(meminfo: &str) -> (u64, u64) {
     let bytes = |key: &str| {
         let line = meminfo.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':'));

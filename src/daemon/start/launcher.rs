@@ -11,6 +11,7 @@ use crate::daemon::executor::disk_watch::DiskGuard;
 use crate::daemon::executor::launch::{DIRECTORY_THREADS, Launcher, TaskKeys};
 use crate::daemon::executor::lending::Lender;
 use crate::daemon::executor::local_tasks::Table;
+use crate::daemon::executor::sharing::ShareLimits;
 use crate::daemon::executor::writeback;
 use crate::daemon::files::{Files, report_data};
 use crate::daemon::host::accounts::Accounts;
@@ -86,6 +87,7 @@ pub(super) async fn launcher(
         history: History::start(config.paths.dir.join("history"), gpus.clone(), running),
         gpus,
         ends_over_share: config.end_over_share,
+        share_limits: ShareLimits::new(config.nvml_library.clone()),
         hides_gpus: config.hide_gpus,
         variables: config.task_env.clone(),
         departure: member.own.temporary_role().map(|_| Departure::default()),

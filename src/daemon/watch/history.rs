@@ -12,6 +12,7 @@ mod series;
 mod tests;
 mod usage;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use self::machine::{MeasuredTask, Meter};
-use self::recorder::{Card, Recorder, Slice};
+use self::recorder::{Card, JobLoad, Recorder, Slice};
 pub(crate) use self::series::UsagePosition;
 use self::series::{ALL, Folder, USAGE};
 pub(crate) use self::usage::NodeUsage;
@@ -36,6 +37,7 @@ use crate::daemon::host::gpus::Gpus;
 use crate::fs::lane::Lane;
 use crate::model::id::JobId;
 use crate::model::id::NodeId;
+use crate::model::sharing::RunSize;
 use crate::model::task::TaskId;
 use crate::model::time::{Duration, WallTime};
 use crate::runtime::{TaskFiles, loads_below};
@@ -109,6 +111,34 @@ impl RunningTasks {
             task.processes = processes;
         }
         tasks
+    }
+}
+
+/// Reads the CPU and the RAM that each running task uses.
+pub(crate) struct TaskMeter {
+    tasks: RunningTasks,
+    meter: Meter,
+    lane: Lane,
+}
+
+impl TaskMeter {
+    pub(crate) fn new(tasks: RunningTasks) -> Self {
+        Self { tasks, meter: Meter::default(), lane: Lane::new(1) }
+    }
+
+    /// The keys are the jobs of the tasks, which are the batches of an array. A task counts from
+    /// its second reading on.
+    pub(crate) async fn read(&mut self) -> BTreeMap<JobId, RunSize> {
+        let running = self.tasks.clone();
+        let mut tasks = self.lane.run(move || Ok(running.measure())).await.unwrap_or_default();
+        tasks.iter_mut().for_each(|measured| measured.job = measured.task.job);
+        let size = |load: JobLoad| RunSize {
+            cpu_load: load.cpu_percent,
+            ram_mib: load.memory_mib,
+            ..RunSize::default()
+        };
+        let (loads, _) = self.meter.read(&tasks, clock::now());
+        loads.into_iter().map(|(job, load)| (job, size(load))).collect()
     }
 }
 

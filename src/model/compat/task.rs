@@ -20,6 +20,7 @@ use crate::model::pipeline::Plan;
 use crate::model::results::Wanted;
 use crate::model::service::ServiceSpec;
 use crate::model::service_call::Pass;
+use crate::model::sharing::CommandId;
 use crate::model::signed::Signed;
 use crate::model::sweep::Sweep;
 use crate::model::task::TaskSpec;
@@ -98,6 +99,9 @@ pub(crate) struct TaskOptions {
     /// Set if the job has `--each`.
     #[serde(skip_serializing_if = "cbor::is_default")]
     pub(crate) sweep: Option<Sweep>,
+    /// Set if the job has `--share` without a size.
+    #[serde(skip_serializing_if = "cbor::is_default")]
+    pub(crate) measured_command: Option<CommandId>,
     /// The path that the project has on the user's machine, as the job claims.
     #[serde(skip)]
     pub(crate) project_dir: Option<ByteBuf>,
@@ -287,6 +291,21 @@ impl TaskSpec {
     pub fn grace_secs(&self) -> Option<u32> {
         let (_, value) = self.env.iter().rfind(|(name, _)| name == PREEMPTIBLE.as_bytes())?;
         read_grace(value)
+    }
+
+    /// Set if the job has `--share` without a size.
+    #[doc(hidden)]
+    pub fn measured_command(&self) -> Option<CommandId> {
+        self.options().measured_command
+    }
+
+    /// Gives the task `--share` without a size.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_measured_share(mut self) -> Self {
+        let measured_command = Some(CommandId::of(&self));
+        self.add_options(&TaskOptions { measured_command, ..TaskOptions::default() });
+        self
     }
 
     /// Makes the task preemptible or not, whatever variables it has inherited from another job.

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::cbor::is_default;
 use crate::model::id::NodeId;
 use crate::model::requirements::{AvoidedNodes, Requirements};
+use crate::model::sharing::Run;
 
 /// The encoding of the terms of a request, or of a lease.
 #[derive(
@@ -33,6 +34,10 @@ pub struct Terms {
     pub protected_secs: u32,
     #[serde(skip_serializing_if = "is_default")]
     pub gives_way: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub elements: u32,
+    #[serde(skip_serializing_if = "is_default")]
+    pub run: Option<Run>,
 }
 
 /// A checksum of the nodes that would start a job. The default stands for no node.

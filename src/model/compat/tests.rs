@@ -182,7 +182,7 @@ fn terms_are_written_as_ever() {
     };
     let bytes = b"\xa4\x6agrace_secs\x01\x68ran_secs\x02\x6bwaited_mins\x03\x6ais_element\xf5";
     assert_eq!(encode(&Terms::from(request)), bytes);
-    let lease = LeaseTerms { grace_secs: Some(1), protected_secs: 2, gives_way: true };
+    let lease = LeaseTerms { grace_secs: Some(1), protected_secs: 2, gives_way: true, run: None };
     let bytes = b"\xa3\x6agrace_secs\x01\x6eprotected_secs\x02\x69gives_way\xf5";
     assert_eq!(encode(&Terms::from(lease)), bytes);
 }

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::Backend;
 use super::recovery::Recovered;
-use super::supervisor_pool::SupervisorPool;
+use super::supervisor_pool::{NewSupervisor, SupervisorPool};
 use super::task::{
     Connection, Greeting, StartError, Task, TaskControl, end_leftovers, kill_leftovers,
 };
@@ -64,9 +64,14 @@ impl ProcessBackend {
         &self,
         task: TaskId,
         start: &[u8],
-        is_limited: bool,
+        (chosen, is_limited): (Option<NewSupervisor>, bool),
     ) -> Option<io::Result<(Connection, ToDaemon)>> {
-        let mut begun = Box::pin(self.supervisors.hand_over(start, is_limited));
+        let mut begun = Box::pin(async {
+            match chosen {
+                Some(supervisor) => hand_over(supervisor.stream, start).await,
+                None => self.supervisors.hand_over(start, is_limited).await,
+            }
+        });
         if let Ok(answer) = timeout(START_WITHIN, &mut begun).await {
             return Some(answer);
         }
@@ -84,13 +89,12 @@ impl ProcessBackend {
         let answer = timeout(ARRIVES_WITHIN, begun).await.ok()?;
         matches!(answer, Ok((_, ToDaemon::Started))).then_some(answer)
     }
-}
 
-impl Backend for ProcessBackend {
-    async fn start(
+    /// See [`Backend::start`]. A `chosen` supervisor runs this task and no other.
+    pub(crate) async fn start_under(
         &self,
-        task: TaskId,
-        about: Vec<u8>,
+        chosen: Option<NewSupervisor>,
+        (task, about): (TaskId, Vec<u8>),
         start: Start,
         project: Option<Project>,
     ) -> Result<Task, StartError> {
@@ -100,9 +104,9 @@ impl Backend for ProcessBackend {
         in_time(files.create_folder(task, about, project)).await.map_err(failed)?;
         let contact_limit = start.command.contact_limit;
         let (is_limited, can_enter) = (start.machine.is_some(), start.adopted.is_none());
-        let is_reusable = !start.uses_up_supervisor();
+        let is_reusable = chosen.is_none() && !start.uses_up_supervisor();
         let start = frame(&ToSupervisor::Start(Box::new(start)));
-        let Some(begun) = self.hand_over(task, &start, is_limited).await else {
+        let Some(begun) = self.hand_over(task, &start, (chosen, is_limited)).await else {
             return Err(StartError::Late(Task::orphan(task, folder)));
         };
         let refusal = match begun {
@@ -129,6 +133,18 @@ impl Backend for ProcessBackend {
         end_leftovers(task, &folder).await;
         files.forget(task).await;
         Err(StartError::Refused(refusal))
+    }
+}
+
+impl Backend for ProcessBackend {
+    async fn start(
+        &self,
+        task: TaskId,
+        about: Vec<u8>,
+        start: Start,
+        project: Option<Project>,
+    ) -> Result<Task, StartError> {
+        self.start_under(None, (task, about), start, project).await
     }
 
     async fn list(&self, node: NodeId) -> Vec<Recovered> {

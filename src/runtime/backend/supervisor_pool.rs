@@ -7,13 +7,14 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use parking_lot::Mutex;
+use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 use crate::model::grant::Refusal;
 use crate::model::time::Duration;
 use crate::runtime::SUPERVISOR;
 use crate::runtime::os::{descriptors, open_files};
-use crate::runtime::protocol::{ToDaemon, next};
+use crate::runtime::protocol::{ToDaemon, ToSupervisor, frame, next};
 use crate::spawn;
 
 /// Most supervisors that wait for a task.
@@ -38,6 +39,13 @@ pub(crate) struct SupervisorPool {
     alive: Mutex<Option<PipeWriter>>,
     /// Supervisors that wait for a task, so that starting a task is faster.
     spares: Mutex<Vec<tokio::net::UnixStream>>,
+}
+
+/// A supervisor that has had no task yet. It ends when this is dropped.
+#[derive(Debug)]
+pub(crate) struct NewSupervisor {
+    pub(crate) pid: u32,
+    pub(super) stream: tokio::net::UnixStream,
 }
 
 impl SupervisorPool {
@@ -97,6 +105,19 @@ impl SupervisorPool {
         // There was no fork server yet, or it was killed.
         let started = self.start_server(&self.hidden.lock())?;
         fork_from(server.insert(started))
+    }
+
+    /// Forks a new supervisor, and waits until it is in its control group.
+    pub(crate) async fn fork_named(&self) -> io::Result<NewSupervisor> {
+        let (mut stream, mut received) = (self.fork()?, Vec::new());
+        stream.write_all(&frame(&ToSupervisor::Identify)).await?;
+        loop {
+            match next(&mut stream, &mut received).await? {
+                ToDaemon::Isolated => {}
+                ToDaemon::Process(pid) => return Ok(NewSupervisor { pid, stream }),
+                _ => return Err(io::ErrorKind::InvalidData.into()),
+            }
+        }
     }
 
     /// Hides these folders, and the processes of other tasks, from all tasks that start from now

@@ -395,6 +395,7 @@ impl Events {
             }
             ToDaemon::Hello { .. }
             | ToDaemon::Isolated
+            | ToDaemon::Process(_)
             | ToDaemon::Started
             | ToDaemon::StartFailed(_) => {}
         }

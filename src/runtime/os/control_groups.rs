@@ -94,6 +94,24 @@ impl ControlGroups {
         Ok(Group { name: supervisor.to_string(), parents, killed: Cell::new(0) })
     }
 
+    /// Puts a supervisor into its group of version 2, whose GPU memory the driver can limit, and
+    /// returns that group. Without a supervisor, the group stays empty.
+    pub(crate) fn for_gpu_limit(&self, supervisor: Option<u32>) -> io::Result<PathBuf> {
+        let parent = self.0.iter().find(|parent| !parent.is_v1);
+        let parent = parent.ok_or_else(|| io::Error::other("the node has no cgroup v2"))?;
+        let above = parent.folder.parent().into_iter();
+        for group in above.chain([parent.folder.as_path()]) {
+            // The driver uses the kernel's controller for device memory, if there is one.
+            let _ = fs::write(group.join("cgroup.subtree_control"), "+dmem");
+        }
+        // The id of this process names no supervisor's group.
+        let pid = supervisor.unwrap_or_else(std::process::id).to_string();
+        let group = parent.folder.join(&pid);
+        fs::create_dir_all(&group)?;
+        supervisor.map(|_| fs::write(group.join("cgroup.procs"), pid)).transpose()?;
+        Ok(group)
+    }
+
     /// Removes the group of a supervisor that has ended. Fails while it has processes.
     pub(crate) fn remove(&self, supervisor: u32) {
         for Parent { folder, .. } in &self.0 {
@@ -159,7 +177,9 @@ fn parent(Hierarchy { mount, own, controller }: &Hierarchy) -> Option<Parent> {
         // All tasks are in it. With the usual weight of 100, one busy login would get half.
         best_effort::write(folder.join("cpu.weight"), (100 * cpus.min(100)).to_string());
     }
-    (!controllers.is_empty()).then_some(Parent { folder, is_v1: false, controllers })
+    // For root, the driver of the GPUs can limit a group that has no controller.
+    let is_useful = !controllers.is_empty() || rustix::process::geteuid().is_root();
+    is_useful.then_some(Parent { folder, is_v1: false, controllers })
 }
 
 fn made(folder: &Path) -> Option<()> {

@@ -72,6 +72,11 @@ impl SupervisorContext {
         Ok(Some(Self { sandbox: Some(sandbox), trail, group, has_own_sockets: false }))
     }
 
+    /// The id of this process, as the daemon sees it.
+    pub(super) fn pid(&self) -> u32 {
+        self.trail.supervisor()
+    }
+
     /// Enters a task's folder and takes the task. Completes `start` with the paths that the task
     /// gets.
     pub(super) fn enter_folder(&mut self, start: &mut Start) -> std::io::Result<Entered> {

@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::WRITE_MAX;
 use crate::model::time::Duration;
 use crate::runtime::os::descriptors;
-use crate::runtime::protocol::{MESSAGE_MAX, Start, ToSupervisor, frame, take};
+use crate::runtime::protocol::{MESSAGE_MAX, Start, ToDaemon, ToSupervisor, frame, take};
 
 /// Most bytes queued for a daemon that does not read. Beyond that it is disconnected, and gets the
 /// current state when it reconnects.
@@ -41,9 +41,12 @@ impl Control {
 
     /// Waits for the next task on a blocking stream, which then becomes non-blocking. `None` if the
     /// daemon is gone.
-    pub(super) fn next_start(&mut self) -> io::Result<Option<Box<Start>>> {
+    pub(super) fn next_start(&mut self, pid: u32) -> io::Result<Option<Box<Start>>> {
         // The daemon sent other messages before it knew that the last task had ended.
         while let Some(message) = self.receive() {
+            if message == ToSupervisor::Identify {
+                self.send(&ToDaemon::Process(pid));
+            }
             if let (ToSupervisor::Start(start), Some(stream)) = (message, &self.stream) {
                 stream.set_nonblocking(true)?;
                 // Their task has ended.

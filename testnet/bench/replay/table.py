@@ -17,7 +17,13 @@ from typing import Any
 
 import labs
 
-CASES = {"nobody declares anything": 0, "half are preemptible": 0.5, "all are preemptible": 1}
+PLAIN = "nobody declares anything"
+CASES = {
+    PLAIN: "--preemptible=0",
+    "30 % of the users are light": "--light=0.3",
+    "half are preemptible": "--preemptible=0.5",
+    "all are preemptible": "--preemptible=1",
+}
 SLURM = "least GPU time first"
 # Each figure with the value of one minute in it. Shorter waits count as a minute, because a ratio
 # of two waits that nobody notices says nothing.
@@ -27,9 +33,9 @@ Run = dict[str, Any]
 Runs = dict[Path, list[Run]]
 
 
-def replay(program: Path, traces: list[Path], share: float, seeds: int) -> Runs:
+def replay(program: Path, traces: list[Path], option: str, seeds: int) -> Runs:
     def once(trace: Path, seed: int) -> Run:
-        options = [f"--gpus={trace.stem.rsplit('-')[-1]}", f"--preemptible={share}", "--json"]
+        options = [f"--gpus={trace.stem.rsplit('-')[-1]}", option, "--json"]
         words = [str(program), "replay", str(trace), f"--vary={seed}", *options]
         done = subprocess.run(words, capture_output=True, text=True, check=False)
         return json.loads(done.stdout) if done.returncode == 0 else sys.exit(done.stderr)
@@ -70,18 +76,23 @@ def main() -> None:
     parser.add_argument("--beside", type=Path, help="another build, against the same baseline")
     parser.add_argument("--seeds", type=int, default=8, help="changes of the durations")
     parser.add_argument("--labs", type=int, default=1, metavar="SEED", help="chooses the labs")
+    parser.add_argument("--only", default="", help="a word of the cases besides the first one")
     args = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         groups = [args.traces, *labs.cut(args.traces, Path(folder), args.labs).values()]
         traces = [trace for group in groups for trace in group]
         sizes = [f"labs of {gpus}" for gpus in labs.SIZES]
-        print("case", "mean wait", "teams", *sizes, "worst trace", "worst large job", sep=" | ")
+        worst = ["worst trace", "worst large job", "worst trace beside the first case"]
+        print("case", "mean wait", "teams", *sizes, *worst, sep=" | ")
         slurm: Runs = {}
         for program in filter(None, [args.testnet, args.beside]):
-            for case, share in CASES.items():
-                ours = replay(program, traces, share, args.seeds)
+            plain: Runs = {}
+            for case in [PLAIN, *(it for it in CASES if it != PLAIN and args.only in it)]:
+                ours = replay(program, traces, CASES[case], args.seeds)
                 slurm = slurm or {it: list(map(baseline, runs)) for it, runs in ours.items()}
+                plain = plain or ours
                 row = cells(ours, slurm, [traces, *groups])
+                row.append(f"{max(ratios(ours, plain, MEAN).values(), default=1):.2f}")
                 print(f"{program.name}: {case}", *row, sep=" | ", flush=True)
 
 

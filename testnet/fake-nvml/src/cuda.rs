@@ -21,6 +21,9 @@ const SYSTEM_NOT_READY: c_uint = 802;
 /// `ncclSystemError`
 const NCCL_SYSTEM_ERROR: c_uint = 2;
 
+/// Only so many bytes of an allocation can be written and read.
+const BUFFER_MAX: usize = 16 << 20;
+
 /// The ordinal of the GPU with the current context.
 static CURRENT: Mutex<c_int> = Mutex::new(0);
 static MEMORY: Mutex<Vec<u8>> = Mutex::new(Vec::new());
@@ -138,9 +141,14 @@ extern "C" fn cuCtxSetCurrent(context: *mut c_void) -> c_uint {
 #[unsafe(no_mangle)]
 extern "C" fn cuMemAlloc_v2(address: &mut u64, bytes: usize) -> c_uint {
     *address = 1;
-    with_memory("cuMemAlloc_v2", |memory| {
-        *memory = vec![0; bytes];
-        Some(())
+    let current = *CURRENT.lock().unwrap_or_else(PoisonError::into_inner);
+    answer_about("cuMemAlloc_v2", current, |gpu| {
+        let mib = (bytes as u64).div_ceil(1 << 20);
+        if !crate::allocations::take(gpu, mib).map_err(|_| INVALID_VALUE)? {
+            return Err(OUT_OF_MEMORY);
+        }
+        *MEMORY.lock().unwrap_or_else(PoisonError::into_inner) = vec![0; bytes.min(BUFFER_MAX)];
+        Ok(())
     })
 }
 

@@ -23,6 +23,7 @@ use nvml_wrapper_sys::bindings::{
     nvmlProcessInfo_t, nvmlReturn_t, nvmlTemperatureSensors_t, nvmlUtilization_t,
 };
 
+use super::allocations::with_users;
 use super::installed::scenario_of;
 use super::scenario::{Errors, Gpu, Scenario, code};
 
@@ -98,7 +99,7 @@ pub(super) fn answer_about(
         let gpu = gpu.checked_sub(1).and_then(|gpu| scenario.gpus.get(gpu));
         let gpu = gpu.ok_or(code::INVALID_ARGUMENT)?;
         check(&gpu.errors, function)?;
-        let Some(slice) = slice.checked_sub(1) else { return with(gpu) };
+        let Some(slice) = slice.checked_sub(1) else { return with(&with_users(gpu)) };
         let slice = gpu.slices.as_ref().and_then(|slices| slices.get(slice)?.as_ref());
         let slice = slice.ok_or(code::INVALID_ARGUMENT)?;
         check(&slice.errors, function)?;

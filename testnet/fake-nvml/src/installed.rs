@@ -37,6 +37,18 @@ impl FakeNvml {
         &self.library
     }
 
+    /// From now on, what processes allocate shows in NVML, and fails when their GPU is full. The
+    /// variable `FAKE_CUDA_LOAD` of such a process is the utilization that it causes.
+    ///
+    /// # Errors
+    /// If the folder cannot be written to.
+    pub fn count_allocations(&self) -> Result<()> {
+        let folder = self.library.with_file_name(crate::allocations::FOLDER);
+        fs::create_dir(&folder)?;
+        // Tasks may run as other users.
+        fs::set_permissions(folder, std::os::unix::fs::PermissionsExt::from_mode(0o1777))
+    }
+
     /// Whether a process has NVML open. A reset or a reload of the real driver fails then.
     pub fn is_open_in(&self, pid: u32) -> bool {
         self.library.with_file_name(format!("{CLIENT}{pid}")).exists()

@@ -4,6 +4,7 @@
 //! So a test can lose a GPU while the daemon runs. [`FakeNvml`] makes a copy of the library with a
 //! scenario of its own, because the same file would be loaded only once in a process.
 
+mod allocations;
 mod cuda;
 mod functions;
 mod indices;

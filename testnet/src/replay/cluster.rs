@@ -11,12 +11,14 @@ use gpuvine::model::mandate::Submitter;
 use gpuvine::model::outbox::Outbox;
 use gpuvine::model::report::{Gpu, LeaseView, Report};
 use gpuvine::model::request::Need;
+use gpuvine::model::sharing::{CommandId, Run};
 use gpuvine::model::signed::{Key, Signed};
 use gpuvine::model::task::AttemptId;
 use gpuvine::model::terms::{LEAST_RUN, LeaseTerms, Notice, Terms};
 use gpuvine::model::time::{Duration, Instant};
 use indicatif::ProgressBar;
 
+use super::light;
 use super::trace::Job;
 use crate::scale::placement::{lease, node};
 
@@ -34,6 +36,7 @@ const RANK_BITS: u32 = 16;
 enum Event {
     End(usize),
     LeastRunIsOver(usize),
+    TakesMemory(usize),
     Submit(usize),
 }
 
@@ -47,6 +50,10 @@ struct Progress {
     ends: Duration,
     gives_way: bool,
     nodes: Vec<usize>,
+    /// Whether it has failed beside other runs on its GPU.
+    is_repeated: bool,
+    /// How many jobs had its GPU when `ends` was computed.
+    jobs_on_gpu: usize,
 }
 
 struct Cluster<'a> {
@@ -89,10 +96,8 @@ pub(super) fn replay(
         cluster.run_controller();
     }
     let wait = |(job, progress): (&Job, &Progress)| {
-        let wait = progress
-            .ends
-            .checked_sub(job.submitted + job.runs)
-            .filter(|_| !progress.nodes.is_empty());
+        let wait = progress.ends.saturating_sub(job.submitted + job.runs);
+        let wait = (!progress.nodes.is_empty()).then_some(wait);
         wait.ok_or_else(|| format!("line {}: the scheduler never starts this job", job.line))
     };
     let waits = jobs.iter().zip(&cluster.progress).map(wait).collect::<Result<_, _>>()?;
@@ -111,7 +116,12 @@ impl<'a> Cluster<'a> {
     fn new(jobs: &'a [Job], nodes: &[u32]) -> Self {
         let report = |(number, gpus): (u64, &u32)| {
             let gpu =
-                |index| Gpu { uuid: GpuUuid(format!("{number}-{index}")), index, ..Gpu::default() };
+                |index| Gpu {
+                    uuid: GpuUuid(format!("{number}-{index}")),
+                    index,
+                    memory_bytes: u64::from(light::GPU_MIB) << 20,
+                    ..Gpu::default()
+                };
             Report { gpus: (0..*gpus).map(gpu).collect(), ..node(number, 0) }
         };
         let mut homes = BTreeMap::new();
@@ -140,11 +150,10 @@ impl<'a> Cluster<'a> {
         match event {
             Event::Submit(index) => self.request(index),
             Event::LeastRunIsOver(index) => self.change_terms(index, |it| it.protected_secs = 0),
+            Event::TakesMemory(index) => self.take_memory(index),
             Event::End(index) => {
-                self.change_leases(index, |lease| *lease = None);
+                self.end_leases(index);
                 let progress = &mut self.progress[index];
-                let nodes = progress.nodes.iter().map(|node| self.reports[*node].node);
-                self.inputs.extend(nodes.map(Input::FleetChanged));
                 if !std::mem::take(&mut progress.gives_way) {
                     return bar.inc(1);
                 }
@@ -154,6 +163,70 @@ impl<'a> Cluster<'a> {
                 self.request(index);
             }
         }
+    }
+
+    /// A light job has started up. If its GPU is too full, it has to start again.
+    fn take_memory(&mut self, index: usize) {
+        let Some(mib) = self.jobs[index].shared_mib else { return };
+        let neighbours = self.jobs_on_gpu_of(index).into_iter().filter(|other| *other != index);
+        let has_memory = |other: &usize| {
+            self.progress[*other].started + light::STARTS_UP_FOR <= self.now
+        };
+        let used: u32 = neighbours.filter(has_memory).filter_map(|it| self.jobs[it].shared_mib).sum();
+        if used + mib <= light::GPU_MIB {
+            return self.change_terms(index, |terms| {
+                terms.run.iter_mut().for_each(|run| run.measured = Some(light::measured(mib)));
+            });
+        }
+        self.end_leases(index);
+        let progress = &mut self.progress[index];
+        self.agenda.remove(&(progress.ends, Event::End(index)));
+        progress.is_repeated = true;
+        progress.nodes.clear();
+        self.request(index);
+    }
+
+    /// The jobs on the GPU of a light job, with that job.
+    fn jobs_on_gpu_of(&self, index: usize) -> Vec<usize> {
+        let nodes = self.progress[index].nodes.iter().filter(|_| self.jobs[index].shared_mib.is_some());
+        let gpus = nodes.flat_map(|node| &self.reports[*node].gpus);
+        let mut jobs = gpus.map(|gpu| gpu.leases().map(|lease| index_of(lease.job)).collect());
+        jobs.find(|jobs: &Vec<usize>| jobs.contains(&index)).unwrap_or_default()
+    }
+
+    /// Moves the ends of the jobs on one GPU, whose number has changed.
+    fn change_speeds(&mut self, on_gpu: &[usize]) {
+        for index in on_gpu {
+            let progress = &mut self.progress[*index];
+            let before = std::mem::replace(&mut progress.jobs_on_gpu, on_gpu.len());
+            let longer = light::slowdown(on_gpu.len()) / light::slowdown(before);
+            self.agenda.remove(&(progress.ends, Event::End(*index)));
+            if before != on_gpu.len() {
+                progress.ends = self.now + (progress.ends - self.now).mul_f64(longer);
+            }
+            self.agenda.insert((progress.ends, Event::End(*index)));
+        }
+    }
+
+    fn end_leases(&mut self, index: usize) {
+        let mut neighbours = self.jobs_on_gpu_of(index);
+        neighbours.retain(|other| *other != index);
+        self.change_speeds(&neighbours);
+        for node in self.progress[index].nodes.clone() {
+            for gpu in self.change(node) {
+                gpu.other_leases.retain(|lease| index_of(lease.job) != index);
+                if gpu.lease.take_if(|lease| index_of(lease.job) == index).is_some() {
+                    gpu.lease = gpu.other_leases.pop();
+                }
+            }
+            self.inputs.push_back(Input::FleetChanged(self.reports[node].node));
+        }
+    }
+
+    /// Set if a job is light. Each job counts as another command, whose size is not known.
+    fn run(&self, index: usize) -> Option<Run> {
+        let restarts = self.progress[index].is_repeated.into();
+        self.jobs[index].shared_mib.map(|_| Run::new(CommandId(index as u32), restarts))
     }
 
     fn submitter(&self, job: &Job, terms: Terms) -> Submitter {
@@ -166,10 +239,11 @@ impl<'a> Cluster<'a> {
             grace_secs: job.is_preemptible.then_some(SAVES.as_secs() as u32),
             ran_secs: progress.ran.as_secs() as u32,
             waited_mins: ((self.now - job.submitted - progress.ran).as_secs() / 60) as u32,
+            run: self.run(index),
             ..Terms::default()
         };
         let submitter = self.submitter(job, terms);
-        let attempt = Attempt(1 + u64::from(progress.interruptions));
+        let attempt = Attempt(1 + u64::from(progress.interruptions) + u64::from(progress.is_repeated));
         let request = ResourceRequest {
             attempt: AttemptId { job: task_id(index, 0), attempt },
             need: Need { gpus: job.gpus_per_node(), ..Need::default() },
@@ -207,16 +281,21 @@ impl<'a> Cluster<'a> {
 
     fn start(&mut self, grants: &[Signed<Grant>]) {
         let index = index_of(grants[0].value().job);
+        let run = self.run(index);
         let (job, progress) = (&self.jobs[index], &mut self.progress[index]);
         let grace_secs = job.is_preemptible.then_some(SAVES.as_secs() as u32);
         let terms =
-            Terms::from(LeaseTerms::new(grace_secs, LEAST_RUN, progress.interruptions.into()));
+            Terms::from(LeaseTerms::new(grace_secs, LEAST_RUN, progress.interruptions.into()).with_run(run));
         (progress.key, progress.started) = (Some(grants[0].value().key), self.now);
         progress.ends = self.now + job.runs + 2 * SAVES * progress.interruptions - progress.ran;
         self.agenda.insert((progress.ends, Event::End(index)));
         let protected = self.now + Duration::from_secs(terms.protected_secs.into());
         if job.is_preemptible && protected < progress.ends {
             self.agenda.insert((protected, Event::LeastRunIsOver(index)));
+        }
+        progress.jobs_on_gpu = 1;
+        if run.is_some() && job.runs > light::STARTS_UP_FOR {
+            self.agenda.insert((self.now + light::STARTS_UP_FOR, Event::TakesMemory(index)));
         }
         for grant in grants.iter().map(Signed::value) {
             let lease = LeaseView {
@@ -238,9 +317,11 @@ impl<'a> Cluster<'a> {
                 .iter_mut()
                 .filter(|it| grant.gpus.iter().any(|(uuid, _)| *uuid == it.uuid))
             {
-                (gpu.lease, gpu.seq) = (Some(lease.clone()), gpu.seq.next());
+                gpu.other_leases.extend(gpu.lease.replace(lease.clone()));
+                gpu.seq = gpu.seq.next();
             }
         }
+        self.change_speeds(&self.jobs_on_gpu_of(index));
         if let Some(next) = self.overflow.pop_front() {
             self.request(next);
         }
@@ -255,21 +336,15 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    fn change_terms(&mut self, index: usize, change: fn(&mut Terms)) {
-        self.change_leases(index, |lease| {
-            lease.iter_mut().flat_map(|it| &mut it.submitter).for_each(|it| change(&mut it.terms));
-        });
+    fn change_terms(&mut self, index: usize, change: impl Fn(&mut Terms)) {
+        for node in self.progress[index].nodes.clone() {
+            let gpus = self.change(node).iter_mut();
+            let leases = gpus.flat_map(|gpu| gpu.lease.iter_mut().chain(&mut gpu.other_leases));
+            let own = leases.filter(|lease| index_of(lease.job) == index);
+            own.flat_map(|lease| &mut lease.submitter).for_each(|by| change(&mut by.terms));
+        }
         let first = self.progress[index].nodes.first();
         self.inputs.extend(first.map(|node| Input::FleetChanged(self.reports[*node].node)));
-    }
-
-    fn change_leases(&mut self, index: usize, change: impl Fn(&mut Option<LeaseView>)) {
-        for node in self.progress[index].nodes.clone() {
-            let leases = self.change(node).iter_mut().map(|gpu| &mut gpu.lease);
-            leases
-                .filter(|it| it.as_ref().is_some_and(|it| index_of(it.job) == index))
-                .for_each(&change);
-        }
     }
 
     /// Begins the next report of a node.

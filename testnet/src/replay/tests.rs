@@ -93,6 +93,17 @@ fn waits_of(rows: &str, are_preemptible: bool) -> Vec<u64> {
 }
 
 #[test]
+fn light_jobs_share_their_gpu_and_slow_each_other_down() {
+    let rows = b"submit_s,duration_s,gpus,user\n0,970,1,ada\n0,940,1,ada\n0,600,1,ada";
+    let mut jobs = trace::parse(rows).unwrap().0;
+    for (job, gib) in jobs.iter_mut().zip([20, 20, 70]) {
+        (job.nodes, job.shared_mib) = (1, Some(gib << 10));
+    }
+    // The third one joins them, too, does not fit, and is repeated alone.
+    assert_eq!(secs(&cluster::replay(&jobs, &[1], &ProgressBar::hidden()).unwrap().0), [61, 91, 1_031]);
+}
+
+#[test]
 fn an_old_backlog_does_not_end_the_fair_share() {
     for (backlog, submitted) in [(4, 140_400), (12, 8 * 144_000 - 3_600)] {
         let rows = format!("{}{submitted},600,1,bob", "0,144000,8,ada ".repeat(backlog));

@@ -40,6 +40,8 @@ pub(super) struct Job {
     pub(super) nodes: u32,
     pub(super) limit: Option<Duration>,
     pub(super) is_preemptible: bool,
+    /// Set if it has `--share` without a size: the memory that it takes of its GPU.
+    pub(super) shared_mib: Option<u32>,
     /// How long it has waited in its cluster.
     pub(super) waited: Option<Duration>,
 }

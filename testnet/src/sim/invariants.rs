@@ -8,13 +8,16 @@ mod elements_run_once;
 mod gangs_run_together;
 mod grant_used_once;
 mod grants_have_no_obstacle;
+mod harmed_runs_run_alone;
 mod jobs_outlive_temporary_nodes;
 mod jobs_survive;
+mod neighbours_have_one_user;
 mod no_belief_kills;
 mod no_second_run;
 mod notifications_are_true;
 mod one_attempt_per_job;
 mod one_lease_per_gpu;
+mod only_sharing_runs_have_neighbours;
 mod outcome_recorded_once;
 mod queue_keeps_order;
 mod rejected_only_if_unfit;
@@ -23,6 +26,7 @@ mod requirements_are_met;
 mod results_move_first;
 mod retries_go_elsewhere;
 mod roles_are_obeyed;
+mod sharing_starves_nobody;
 mod stale_machines;
 mod starts_when_allowed;
 mod streams_are_exact;
@@ -130,7 +134,17 @@ pub(crate) enum Fact<'a> {
     /// The time at which the next process starts.
     Now(Instant),
     /// A task's process has started.
-    Started { machine: usize, task: TaskId, gpus: &'a [&'a Gpu], share_bytes: Option<u64> },
+    Started {
+        machine: usize,
+        task: TaskId,
+        gpus: &'a [&'a Gpu],
+        share_bytes: Option<u64>,
+        is_measured: bool,
+    },
+    /// A measured run has started, and these tasks have its GPU together.
+    Neighbours { runs: &'a [Neighbour] },
+    /// A run has failed beside others, and has to start again. See [`Neighbour::element`].
+    Harmed { machine: usize, task: TaskId, element: (JobId, u32) },
     /// A task is told to give way.
     GivesWay { task: TaskId },
     /// A task is told to stop.
@@ -143,6 +157,17 @@ pub(crate) enum Fact<'a> {
     Turn { machine: usize, node: &'a Node, is_full: bool, now: Instant },
     /// A task has its GPUs, but its command will not begin, because its job does not fit there.
     Unfit { machine: usize, task: TaskId, software: Software, misfit: Misfit },
+}
+
+/// One of the tasks on a GPU.
+#[derive(Debug)]
+pub(crate) struct Neighbour {
+    pub(crate) task: TaskId,
+    /// Its job, and its position if that is an array.
+    pub(crate) element: (JobId, u32),
+    pub(crate) user: String,
+    /// Whether its user has given it `--share` without a size.
+    pub(crate) has_agreed: bool,
 }
 
 /// A rule that was broken.
@@ -183,6 +208,10 @@ impl Checks {
                 "jobs_outlive_temporary_nodes",
                 Box::new(jobs_outlive_temporary_nodes::Rule::default()),
             ),
+            ("harmed_runs_run_alone", Box::new(harmed_runs_run_alone::Rule::default())),
+            ("neighbours_have_one_user", Box::new(neighbours_have_one_user::Rule)),
+            ("only_sharing_runs_have_neighbours", Box::new(only_sharing_runs_have_neighbours::Rule)),
+            ("sharing_starves_nobody", Box::new(sharing_starves_nobody::Rule::default())),
             ("jobs_survive", Box::new(jobs_survive::Rule::default())),
             ("no_belief_kills", Box::new(no_belief_kills::Rule::default())),
             // If both are broken, report this one.

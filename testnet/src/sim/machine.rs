@@ -55,6 +55,7 @@ pub(crate) struct Process {
     pub(crate) unfit: Option<Unfit>,
     /// Whether its machine makes every command fail.
     pub(crate) always_fails: bool,
+    pub(crate) on_gpu: GpuUse,
 }
 
 impl Process {
@@ -73,6 +74,7 @@ impl Process {
             last_element: None,
             unfit: None,
             always_fails: false,
+            on_gpu: GpuUse::default(),
         }
     }
 
@@ -135,6 +137,14 @@ impl Process {
         let last_element = self.last_element;
         Progress { written: self.io.written, input_taken: self.io.taken, last_element, ended }
     }
+}
+
+/// What a measured run does on its GPU.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct GpuUse {
+    pub(crate) mib: u32,
+    pub(crate) has_had_neighbour: bool,
+    pub(crate) has_lacked_memory: bool,
 }
 
 /// The outcome of tasks that a restart of their machine has ended.
@@ -201,6 +211,8 @@ pub(crate) struct Temper {
     pub(crate) avoids_temporary: bool,
     /// Whether it is attached, and its user hands it over.
     pub(crate) lasts: bool,
+    /// Whether it has `--share` without a size.
+    pub(crate) shares: bool,
 }
 
 impl Temper {

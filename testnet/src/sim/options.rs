@@ -90,6 +90,8 @@ pub(crate) enum Fault {
     Retire,
     /// Attached jobs last and are handed over, and machines fail at each step of that.
     HandOver,
+    /// Many jobs have `--share` without a size. Some of their runs grow late, and harm others.
+    Share,
 }
 
 impl Fault {
@@ -113,6 +115,7 @@ impl Fault {
                 | Self::Temporary
                 | Self::Retire
                 | Self::HandOver
+                | Self::Share
         )
     }
 
@@ -224,6 +227,9 @@ pub(crate) struct Wishes {
     /// Let attached jobs last, so that they are handed over
     #[arg(long)]
     pub(crate) hand_over: bool,
+    /// Let runs share GPUs by their measured sizes
+    #[arg(long)]
+    pub(crate) share: bool,
 }
 
 fn parse_hours(text: &str) -> Result<Duration, String> {
@@ -280,6 +286,7 @@ impl Options {
         drawn.extend((seed % 19 < 7).then_some(Fault::Temporary));
         drawn.extend((seed % 23 < 12).then_some(Fault::Retire));
         drawn.extend(wishes.hand_over.then_some(Fault::HandOver));
+        drawn.extend(wishes.share.then_some(Fault::Share));
         drawn.retain(|fault| !wishes.without.as_ref().is_some_and(|without| without.has(*fault)));
         let mut faults = wishes.faults.clone().unwrap_or(Faults(drawn));
         let is_open = faults.has(Fault::Sleep) && wishes.nodes.is_none() && wishes.gpus.is_none();

@@ -111,6 +111,14 @@ pub(crate) enum Sabotage {
     DropWishes,
     /// A window continues after output that it has never shown.
     SkipUnread,
+    /// Submitters give `--share` to all jobs with one GPU.
+    InventSharing,
+    /// Controllers and executors take the accounts of all machines for one user.
+    ConfuseUsers,
+    /// Homes do not say that a run is repeated.
+    ForgetRepeats,
+    /// Measured runs ask with a high priority, so that their GPUs are refilled before all else.
+    SweepsFirst,
 }
 
 #[cfg(test)]
@@ -385,6 +393,26 @@ mod tests {
         caught(Sabotage::KeepAttached, "jobs_end_without_laptops", "handover,sleep");
         caught(Sabotage::DropWishes, "comes_to_rest", "handover,sleep");
         caught(Sabotage::SkipUnread, "streams_are_exact", "handover,sleep");
+    }
+
+    #[test]
+    fn a_neighbour_of_a_job_that_does_not_share_is_seen() {
+        caught(Sabotage::InventSharing, "only_sharing_runs_have_neighbours", "share");
+    }
+
+    #[test]
+    fn runs_of_two_users_on_one_gpu_are_seen() {
+        caught(Sabotage::ConfuseUsers, "neighbours_have_one_user", "share");
+    }
+
+    #[test]
+    fn a_run_that_can_be_harmed_again_and_again_is_seen() {
+        caught(Sabotage::ForgetRepeats, "harmed_runs_run_alone", "share");
+    }
+
+    #[test]
+    fn a_job_that_starves_behind_a_refilled_gpu_is_seen() {
+        caught(Sabotage::SweepsFirst, "sharing_starves_nobody", "share");
     }
 
     #[test]

@@ -27,16 +27,12 @@ pub(crate) struct Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}\nreplay: testnet sim --seed {}", self.violation, self.seed)?;
-        let Wishes { mesh, nodes, gpus, jobs, chaos, faults, without, services, roles, hand_over } =
-            &self.wishes;
-        if *hand_over {
-            f.write_str(" --hand-over")?;
-        }
-        if *services {
-            f.write_str(" --services")?;
-        }
-        if *roles {
-            f.write_str(" --roles")?;
+        let Wishes { mesh, nodes, gpus, jobs, chaos, faults, without, .. } = &self.wishes;
+        let Wishes { services, roles, hand_over, share, .. } = self.wishes;
+        let flags =
+            [("hand-over", hand_over), ("share", share), ("services", services), ("roles", roles)];
+        for (flag, _) in flags.into_iter().filter(|(_, is_set)| *is_set) {
+            write!(f, " --{flag}")?;
         }
         if let Some(mesh) = mesh {
             write!(f, " --mesh {}", mesh.name())?;

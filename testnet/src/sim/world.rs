@@ -24,6 +24,7 @@ mod retiring;
 mod roles;
 pub(super) mod service_users;
 pub(super) mod services;
+mod sharing;
 mod standby;
 pub(super) mod temporary;
 mod users;

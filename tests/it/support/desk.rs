@@ -26,7 +26,11 @@ impl Desk {
 
     /// The name, the user and the GPUs of each node.
     pub(crate) async fn with_nodes(nodes: &[(&str, &str, &str)], files: &[(&str, &str)]) -> Self {
-        let mesh = mesh_of_users(nodes).await;
+        Self::in_mesh(mesh_of_users(nodes).await, files)
+    }
+
+    /// The user works on the second node of a mesh.
+    pub(crate) fn in_mesh(mesh: Mesh, files: &[(&str, &str)]) -> Self {
         let files = [&[("step.sh", "exit 3\n")], files].concat();
         let folder = crate::files::project(&mesh, "project", &files);
         std::fs::create_dir(mesh.root().join("links")).unwrap();
@@ -65,6 +69,21 @@ impl Desk {
         for part in parts {
             assert!(printed.contains(part), "{script}\nno `{part}` in: {printed}");
         }
+    }
+
+    /// Runs a script again and again, until it prints a text. Returns all that it has printed.
+    pub(crate) async fn until(&self, script: &str, wanted: &str) -> String {
+        let mut ticks = tokio::time::interval(std::time::Duration::from_millis(200));
+        let mut printed = String::new();
+        let asking = async {
+            while !printed.contains(wanted) {
+                ticks.tick().await;
+                printed = self.run(script).await;
+            }
+        };
+        let seen = tokio::time::timeout(crate::live::mesh::PATIENCE, asking).await;
+        assert!(seen.is_ok(), "{script}\nnever prints `{wanted}`, but: {printed}");
+        printed
     }
 
     /// The states of the jobs with a name, in alphabetical order.

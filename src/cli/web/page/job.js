@@ -172,7 +172,7 @@ function details(job, words, links, now) {
       : ["Elements", elements],
     ["In the queue", job.position && `place ${job.position}`],
     ["Submitted", job.submitted && `${at(job.submitted)}, kept by ${job.home}`],
-    ["Expected start", ahead(job.expected_start)],
+    ["Latest start", ahead(job.expected_start)],
     [
       "Started",
       job.started &&

@@ -31,8 +31,8 @@ export function followQueue(signal) {
  */
 export function expectedStart({ expected_start: start }, now) {
   if (!start) return null;
-  const told = Date.parse(start) > now ? `in ${between(now, start)}` : "soon";
-  return h("span.pill.accent", { title: `expected start: ${clock(start, now)}` }, told);
+  const told = Date.parse(start) > now ? `within ${between(now, start)}` : "soon";
+  return h("span.pill.accent", { title: `latest start: ${clock(start, now)}` }, told);
 }
 
 /**

@@ -1,6 +1,7 @@
 //! One lease, and how reports show it.
 
 use super::LeaseRecord;
+use super::measuring::RunMeter;
 use crate::model::id::GpuUuid;
 use crate::model::report::{LeaseState, LeaseView};
 
@@ -12,9 +13,14 @@ pub(super) struct Lease {
     pub(super) stuck: Option<String>,
     /// See [`LeaseView::excess_bytes`].
     pub(super) excess: Option<u64>,
+    pub(super) meter: RunMeter,
 }
 
 impl Lease {
+    pub(super) fn new(record: LeaseRecord, state: LeaseState) -> Self {
+        Self { record, state, stuck: None, excess: None, meter: RunMeter::default() }
+    }
+
     pub(super) fn has(&self, gpu: &GpuUuid) -> bool {
         self.record.gpus.iter().any(|(uuid, _)| uuid == gpu)
     }

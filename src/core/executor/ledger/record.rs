@@ -48,3 +48,11 @@ pub struct LeaseRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub share_bytes: Option<u64>,
 }
+
+#[cfg(feature = "daemon")]
+impl LeaseRecord {
+    /// Set if the job has `--share` without a size.
+    pub(crate) fn run(&self) -> Option<crate::model::sharing::Run> {
+        self.submitter?.terms.run
+    }
+}

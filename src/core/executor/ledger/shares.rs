@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{Effect, Ledger};
+use super::{Effect, Ledger, Offer};
+use crate::core::scheduler::sharing;
 use crate::model::grant::Refusal;
 use crate::model::id::{GpuUuid, LeaseSeq};
 use crate::model::outbox::Outbox;
@@ -13,20 +14,25 @@ use crate::model::report::GpuHealth;
 const USED_STEP: u64 = 256 << 20;
 
 impl Ledger {
-    /// Whether a task can get a GPU, or this much of its memory.
+    /// Whether the task of an offer can get a GPU, or its share of that GPU's memory.
     pub(super) fn admit_to(
         &self,
         gpu: &GpuUuid,
         seq: LeaseSeq,
-        share: Option<u64>,
+        offer: &Offer,
     ) -> Result<(), Refusal> {
         let taken = || Refusal::Taken { gpu: gpu.clone() };
         let unknown = || Refusal::UnknownGpu { gpu: gpu.clone() };
         let slot = self.slots.get(gpu).ok_or_else(unknown)?;
         let shown = self.show(slot);
+        let grant = offer.grant.value();
+        let share = grant.share_bytes;
+        let joins = |by| grant.gpus.len() == 1 && sharing::is_open_to(&shown, by, &offer.owner);
         let is_open = match share {
             Some(_) => shown.leases().all(|lease| lease.share_bytes.is_some()),
-            None => shown.lease.is_none() && slot.seq == seq,
+            None => {
+                slot.seq == seq && (shown.lease.is_none() || offer.submitter.is_some_and(joins))
+            }
         };
         if !is_open {
             return Err(taken());

@@ -197,13 +197,15 @@ impl Node {
     pub(super) fn running_elements(&self, record: &JobRecord) -> Option<Box<RunningElements>> {
         let indexes = &record.spec.array.as_ref()?.indexes;
         let mut running = RunningElements::default();
+        // Several elements may share a GPU.
+        let mut gpus = std::collections::BTreeSet::new();
         for record in self.jobs.batches(record.spec.id) {
             let (JobState::Running { place, .. }, Some(batch)) =
                 (&record.state, &record.spec.batch)
             else {
                 continue;
             };
-            running.gpus += place.gpus.len();
+            gpus.extend(&place.gpus);
             if let Err(at) = running.nodes.binary_search(&place.name) {
                 running.nodes.insert(at, place.name.clone());
             }
@@ -216,6 +218,7 @@ impl Node {
                     .extend(first.zip(last).map(|(first, last)| (record.spec.id, first, last)));
             }
         }
+        running.gpus = gpus.len();
         (!running.nodes.is_empty()).then(|| Box::new(running))
     }
 
@@ -320,6 +323,7 @@ impl Node {
             line.details.shares_task = count != Some(1);
         }
         let mut job = JobSnapshot { earlier, array: None, command_line, ..job };
+        self.note_enforced_share(&mut job);
         if record.is_unwanted(position) && !job.state.is_ended() {
             job.reason = Some(JobReason::Cancelling);
         }

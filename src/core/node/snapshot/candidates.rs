@@ -177,10 +177,14 @@ impl NodeSnapshot {
                 GpuStatus::Busy => candidate.busy += 1,
                 GpuStatus::Broken | GpuStatus::Quarantined => candidate.broken += 1,
                 // Without a lease, the state of the node says why.
-                _ => gpu.leases().for_each(|lease| {
-                    let holder = holders.entry(lease.shown_job());
-                    holder.or_insert_with(|| Holder::of(lease)).gpus += 1;
-                }),
+                _ => {
+                    // Several elements of an array may share the GPU.
+                    let jobs: BTreeMap<_, _> =
+                        gpu.leases().map(|it| (it.shown_job(), it)).collect();
+                    for (job, lease) in jobs {
+                        holders.entry(job).or_insert_with(|| Holder::of(lease)).gpus += 1;
+                    }
+                }
             }
         }
         if !need.exclusive && candidate.free >= need.gpus as usize {

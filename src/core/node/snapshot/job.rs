@@ -279,8 +279,18 @@ impl Node {
             }
         }
         let mut job = self.with_other_tasks(record, job, now);
+        self.note_enforced_share(&mut job);
         self.as_copy(record, &mut job, now);
         job
+    }
+
+    /// Lets views say whether the node of a job keeps it to its share of a GPU.
+    pub(super) fn note_enforced_share(&self, job: &mut JobSnapshot) {
+        let node = job.place.as_ref().filter(|_| job.need.shared).map(|place| place.node.id);
+        let platform = node.and_then(|node| self.directory.platforms().of(node));
+        if platform.is_some_and(|platform| platform.enforces_shares) {
+            job.command_line.get_or_insert_default().details.is_share_enforced = true;
+        }
     }
 
     /// What its user should know of a task that is running.

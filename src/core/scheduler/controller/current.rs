@@ -25,15 +25,20 @@ const STANDING_EVERY: Duration = Duration::from_secs(10);
 impl Current {
     /// The waiting requests, first in line first.
     pub(super) fn walk<'a>(&'a self, fleet: &'a Fleet<'_>) -> Walk<'a> {
-        let mut used = GpuTime::new();
-        if self.queue.is_shared() {
-            used = fleet.gpu_time(self.granted.values());
-            for (user, secs) in self.unused.seconds() {
-                let sum = used.entry(user).or_default();
-                *sum = sum.saturating_add(secs);
-            }
+        Walk::new(&self.queue, self.queue.in_order(self.gpu_time(fleet), &self.favoured))
+    }
+
+    /// The GPU time that users have had, if it matters for the order of the queue.
+    pub(super) fn gpu_time<'a>(&'a self, fleet: &'a Fleet<'_>) -> GpuTime<'a> {
+        if !self.queue.is_shared() {
+            return GpuTime::new();
         }
-        Walk::new(&self.queue, self.queue.in_order(used, &self.favoured))
+        let mut used = fleet.gpu_time(self.granted.values());
+        for (user, secs) in self.unused.seconds() {
+            let sum = used.entry(user).or_default();
+            *sum = sum.saturating_add(secs);
+        }
+        used
     }
 
     /// Starts to search the queue, unless nothing waits or the term has not settled.

@@ -78,6 +78,8 @@ pub(super) struct Applicant<'a> {
     /// See [`Favoured`](crate::core::scheduler::queue::Favoured).
     pub(super) is_protected: bool,
     pub(super) is_overdue: bool,
+    /// Why it does not join other runs on their GPU, for its user.
+    pub(super) why_alone: Option<String>,
 }
 
 impl Applicant<'_> {

@@ -66,5 +66,5 @@ pub(super) fn obstacles(
     let mut found: Vec<_> = found.chain(avoided).collect();
     found.order_by_cached_key(|(report, _)| (!report.gpus.iter().any(has_room), &report.name));
     let told = found.iter().take(OBSTACLES_MAX).map(|(_, obstacle)| obstacle.to_string());
-    told.reduce(|all, next| format!("{all}; {next}"))
+    job.why_alone.clone().into_iter().chain(told).reduce(|all, next| format!("{all}; {next}"))
 }

@@ -42,6 +42,8 @@ pub(super) struct Started {
     /// Whether it has got GPUs that are reserved for another job.
     pub(super) is_guest: bool,
     pub(super) was_overdue: bool,
+    /// Whether it has joined other runs on a GPU that an earlier request waited for.
+    pub(super) has_passed: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -3,11 +3,12 @@
 
 use std::borrow::Cow;
 use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::backfill_reservations::{Outlook, Remaining};
 use super::eligible_nodes::EligibleNodes;
 use super::gpus_left::{Applicant, BackfillReservations, GpusLeft};
+use super::joining::{Joined, SharedGpus};
 use super::preemption::{Room, Victims};
 use super::running::{Started, Task};
 use super::user_limits::UserLimits;
@@ -57,11 +58,16 @@ pub(super) struct Search<'a> {
     left: GpusLeft<'a>,
     limits: UserLimits<'a>,
     victims: Victims<'a>,
+    shared: SharedGpus<'a>,
     waits: WaitReasonCache<'a>,
     /// The first request that waits for GPUs.
     first: Option<&'a Waiting>,
     /// The needs of which a request was told its probable node.
     announced: BTreeSet<&'a Need>,
+    /// The requests that wait for GPUs, each with its index in the reasons of `decisions`.
+    queued: BTreeMap<AttemptId, usize>,
+    /// Whether one of them is for the elements of an array.
+    has_arrays: bool,
     /// Requests that wait only because of limits. No others wait behind them.
     limited: usize,
     /// Whether no whole GPU can be had. The rest of a long queue is then not examined.
@@ -109,9 +115,12 @@ impl<'a> Search<'a> {
             left,
             limits,
             victims,
+            shared: SharedGpus::new(current, fleet),
             waits: WaitReasonCache::new(is_by_user, platforms),
             first: None,
             announced: BTreeSet::new(),
+            queued: BTreeMap::new(),
+            has_arrays: false,
             limited: 0,
             is_exhausted: false,
             decisions: Decisions::default(),
@@ -121,12 +130,27 @@ impl<'a> Search<'a> {
     pub(super) fn run(mut self) -> Decisions {
         let mut walk = self.current.walk(self.fleet);
         while let Some((ahead, waiting)) = walk.next(|it| {
-            self.is_exhausted && it.request.need.takes_whole_gpus() || self.waits.must_wait(it)
+            let needs_free_gpu = it.request.need.takes_whole_gpus() && !it.request.may_join();
+            self.is_exhausted && needs_free_gpu || self.waits.must_wait(it)
         }) {
             let ahead = ahead.saturating_sub(self.decisions.done.len() + self.limited);
             self.examine(waiting, u32::try_from(ahead).unwrap_or(u32::MAX));
         }
+        if self.has_arrays {
+            self.count_arrays_once();
+        }
         Decisions { walked: walk.length, reservations: self.left.reservations, ..self.decisions }
+    }
+
+    /// Corrects the numbers of jobs ahead, for which the walk has counted requests.
+    fn count_arrays_once(&mut self) {
+        for (attempt, jobs) in self.current.jobs_ahead(&self.queued, self.fleet) {
+            if let WaitReason::Busy { ahead, .. } | WaitReason::Behind { ahead, .. } =
+                &mut self.decisions.reasons[self.queued[&attempt]].1
+            {
+                *ahead = jobs;
+            }
+        }
     }
 
     /// Why a request waits, if that is known without examining it.
@@ -163,15 +187,20 @@ impl<'a> Search<'a> {
         {
             return self.tell(waiting, wait.reason(ahead, None), Vec::new(), note);
         }
+        // A run that joins others gives its user no further GPU.
+        let only_joins = request.may_join()
+            && !is_preemptible
+            && reached.is_some_and(|limit| limit.used <= limit.limit);
         let is_open = |node: &&Report| {
-            is_preemptible && node.supports(Feature::Preemption)
+            only_joins
+                || is_preemptible && node.supports(Feature::Preemption)
                 || tightest.is_none_or(|it| it.allows(waiting, node))
         };
         let mut nodes = self.fleet.open_to(request, &terms);
         nodes.retain(|node| is_open(node) && terms.outlasts(node, &self.left.bookings).is_none());
         let mut nodes = EligibleNodes::new(request, &terms, &nodes, self.lost);
         let avoided = terms.avoid(request.terms().avoided, &mut nodes.fleet, &self.left.bookings);
-        let job = Applicant {
+        let mut job = Applicant {
             waiting,
             terms,
             request: tightest.map_or(Cow::Borrowed(request), |it| it.narrow(request)),
@@ -183,10 +212,17 @@ impl<'a> Search<'a> {
             is_preemptible,
             is_protected: favoured.protected.contains(&request.attempt),
             is_overdue: favoured.overdue == Some(request.attempt),
+            why_alone: None,
         };
-        if let Some(places) = self.left.place(&job) {
-            return self.grant(waiting, places, job.is_overdue);
+        if !only_joins && let Some(places) = self.left.place(&job) {
+            self.charge(waiting, &places);
+            return self.grant(&job, places, false);
         }
+        match self.shared.join(&job, &mut self.left) {
+            Ok(Joined { place, has_passed }) => return self.grant(&job, vec![place], has_passed),
+            Err(why) => job.why_alone = why,
+        }
+
         let limit = self.limits.limit(user).filter(|_| !request.terms().is_preemptible());
         if let Err(answer) = self.fleet.check(request, &terms, limit, is_new)
             && !(answer.as_deref().is_none_or(lacks_nodes) && self.may_get_new_node(&job))
@@ -199,11 +235,8 @@ impl<'a> Search<'a> {
         if reached.is_some() && !is_preemptible {
             self.waits.note_limited(waiting);
             let group = tightest.filter(|it| it.of != user);
-            return self.hold_back(
-                waiting,
-                reached,
-                group.map(|it| format!("that counts all members of the group {}", it.of.1)),
-            );
+            let note = group.map(|it| format!("that counts all members of the group {}", it.of.1));
+            return self.hold_back(waiting, reached, note.or(job.why_alone));
         }
         let wait = job.nodes.why(request, &self.left.held, &self.left.machines);
         if reached.is_some() {
@@ -224,6 +257,7 @@ impl<'a> Search<'a> {
 
     fn wait_for_gpus(&mut self, waiting: &'a Waiting, job: &Applicant<'_>, wait: Wait, ahead: u32) {
         let request = &waiting.request;
+        self.shared.note_waiting(job, wait, &self.left);
         let (outlook, note) = match self.victims.make_room(job, &self.left) {
             Some(room) if room.needs_preflight => {
                 return self.await_preflight(waiting, job, room, wait.reason(ahead, None));
@@ -259,6 +293,7 @@ impl<'a> Search<'a> {
         self.decisions.serves_overdue |= job.is_overdue;
         self.decisions.protected.push(attempt);
         let standing = Standing { reserved, to_check, ..Standing::default() };
+        self.queued.insert(attempt, self.decisions.reasons.len());
         self.decisions.standings.push((attempt, standing));
         self.decisions.reasons.push((attempt, reason));
     }
@@ -270,8 +305,8 @@ impl<'a> Search<'a> {
         self.victims.add(waiting.user(), gpus);
     }
 
-    fn grant(&mut self, waiting: &'a Waiting, places: Vec<Placed>, was_overdue: bool) {
-        self.charge(waiting, &places);
+    fn grant(&mut self, job: &Applicant<'_>, places: Vec<Placed>, has_passed: bool) {
+        let waiting = job.waiting;
         let (request, at) = (&waiting.request, self.left.now);
         let is_guest =
             gpus_of(&places).any(|(node, gpu)| self.left.reservations.keep(node, gpu, None));
@@ -287,7 +322,8 @@ impl<'a> Search<'a> {
                 priority: request.priority,
                 terms: granted.terms,
                 is_guest,
-                was_overdue,
+                was_overdue: job.is_overdue,
+                has_passed,
             };
             self.decisions.granted.push((granted, started));
         }
@@ -383,6 +419,10 @@ impl<'a> Search<'a> {
     ) {
         let behind = notes::behind(self.first.get_or_insert(waiting), waiting, &self.current.queue);
         let note = behind.into_iter().chain(note).reduce(|one, other| format!("{one}; {other}"));
+        if self.queued.len() < TOLD_MAX {
+            self.queued.insert(waiting.request.attempt, self.decisions.reasons.len());
+            self.has_arrays |= waiting.request.terms().elements > 0;
+        }
         self.record(waiting, reason, reserved, note);
     }
 

@@ -2,6 +2,7 @@
 
 mod backfill;
 mod fair_share;
+mod joining;
 mod machines;
 mod pages;
 mod policy;

@@ -9,6 +9,7 @@ use crate::core::scheduler::queue::{User, Waiting};
 use crate::model::id::NodeId;
 use crate::model::platform::{AvoidedNodes, Platforms, Requirements};
 use crate::model::request::{Need, WaitReason};
+use crate::model::sharing::Run;
 
 /// Why a need has to wait, regardless of its place in the queue.
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +51,7 @@ struct Asked<'a> {
     has_run: bool,
     requirements: Requirements,
     avoided: AvoidedNodes,
+    run: Option<Run>,
     /// Only set if it matters.
     user: Option<User<&'a str>>,
 }
@@ -90,7 +92,8 @@ impl<'a> WaitReasonCache<'a> {
     }
 
     fn asked(&self, waiting: &'a Waiting) -> Asked<'a> {
-        let (request, user) = (&waiting.request, self.is_by_user.then(|| waiting.user()));
+        let (request, run) = (&waiting.request, waiting.request.terms().run);
+        let user = (self.is_by_user || run.is_some()).then(|| waiting.user());
         Asked {
             need: &request.need,
             other_nodes: request.others.len(),
@@ -100,6 +103,7 @@ impl<'a> WaitReasonCache<'a> {
             has_run: request.terms().ran_secs > 0,
             requirements: waiting.requirements(&self.platforms),
             avoided: request.terms().avoided,
+            run,
             user,
         }
     }

@@ -27,6 +27,8 @@ pub(crate) enum Obstacle<'a> {
         report: &'a Report,
         holder: &'a str,
         booking: &'a Booking,
+        /// Set if the job would end before the reservation with a shorter time limit.
+        shorter: Option<ShorterTime>,
     },
     /// With the name of a feature that the node's version lacks.
     OldVersion(&'a Report, &'static str),
@@ -56,6 +58,37 @@ pub(crate) enum Obstacle<'a> {
     GpuLimit(u32),
 }
 
+/// The time limit with which a job would end before a reservation begins.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ShorterTime {
+    secs: u64,
+    /// Set if the job's present limit is the cap of an admin, which jobs without `--time` get.
+    cap_secs: Option<u64>,
+}
+
+impl ShorterTime {
+    /// `None` if the reservation begins too soon. The time is round, so that it stays true for a
+    /// while.
+    pub(super) fn before(begins_in_secs: u64, cap_secs: Option<u64>) -> Option<Self> {
+        let step = if begins_in_secs > 3 * 3_600 { 3_600 } else { 600 };
+        let secs = begins_in_secs.saturating_sub(300) / step * step;
+        (secs > 0).then_some(Self { secs, cap_secs })
+    }
+}
+
+impl fmt::Display for ShorterTime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(secs) = self.cap_secs {
+            let cap = format_duration(Duration::from_secs(secs));
+            write!(f, "the job's time limit is an admin's cap of {cap}, but ")?;
+        }
+        match self.secs % 3_600 {
+            0 => write!(f, "--time {}h would fit", self.secs / 3_600),
+            _ => write!(f, "--time {}m would fit", self.secs / 60),
+        }
+    }
+}
+
 impl fmt::Display for Obstacle<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
@@ -77,12 +110,15 @@ impl fmt::Display for Obstacle<'_> {
             Self::DiskFull(Report { name, .. }, why) => {
                 write!(f, "{name} accepts no new jobs: {why}")
             }
-            Self::Reserved { report, holder, booking } => write!(
-                f,
-                "GPUs of {} are reserved for {holder} from {} until {}, except for jobs that end \
-                 before or are --preemptible",
-                report.name, booking.from, booking.until
-            ),
+            Self::Reserved { report, holder, booking, shorter } => {
+                write!(
+                    f,
+                    "GPUs of {} are reserved for {holder} from {} until {}, except for jobs that \
+                     end before or are --preemptible",
+                    report.name, booking.from, booking.until
+                )?;
+                shorter.iter().try_for_each(|shorter| write!(f, ": {shorter}"))
+            }
             Self::OldVersion(Report { name, .. }, feature) => {
                 write!(f, "{name} runs an earlier version of gpuvine, without {feature}: update it")
             }

@@ -31,7 +31,7 @@ impl Launcher {
                 about.keeping.user.is_empty() && record.submitter.is_none();
             record.home = home.unwrap_or(record.home);
             match ended {
-                Some(ending) => self.recall(&about, ending),
+                Some(ending) => self.recall(&about, ending).await,
                 None => {
                     if let Some(port) = record.port {
                         self.ports.keep(task, port);
@@ -87,7 +87,8 @@ impl Launcher {
     pub(super) async fn reconnect(self: Arc<Self>, about: About) {
         let task = about.lease.task;
         if let Some(found) = self.backend.reconnect(task).await {
-            self.follow(about, found);
+            // Nobody knows which neighbours it has had meanwhile.
+            self.follow(about, found).sharing.note_neighbour();
             return;
         }
         self.files.forget(task).await;
@@ -98,7 +99,7 @@ impl Launcher {
     }
 
     /// Adds a task that ended before this start to the table.
-    fn recall(&self, about: &About, ending: Ending) {
+    async fn recall(&self, about: &About, ending: Ending) {
         let record = &about.lease;
         // A lost task counts until its last record: its time, if any, is when the loss was noticed.
         if let Some(at) = ending.at.filter(|_| !ending.outcome.is_lost()) {
@@ -106,7 +107,11 @@ impl Launcher {
             self.record_end(about, &ending.outcome, at);
         }
         self.table.ended(record.task);
-        let progress = ended(ending.totals, ending.outcome, ending.at.unwrap_or_else(clock::wall));
-        self.table.insert(Arc::new(self.local_task(about, progress)));
+        let at = ending.at.unwrap_or_else(clock::wall);
+        let local = self.local_task(about, ended(ending.totals, ending.outcome.clone(), at));
+        local.sharing.note_neighbour();
+        let outcome = self.repeat_if_harmed(&local, ending.outcome).await;
+        let progress = ended(ending.totals, outcome, at);
+        self.table.insert(Arc::new(LocalTask { progress, ..local }));
     }
 }

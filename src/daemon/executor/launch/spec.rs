@@ -78,6 +78,7 @@ impl Launcher {
             node_variables: &self.variables,
             machine: offer.machine,
             share_bytes: record.share_bytes,
+            is_measured: record.run().is_some(),
             work: &work,
             account: &runs_as.variables,
         };

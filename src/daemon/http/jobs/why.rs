@@ -23,6 +23,11 @@ pub(in crate::daemon::http) async fn why(
     let candidates = mesh.as_ref().filter(|_| job.state == JobStatus::Waiting);
     let candidates = candidates.map(|mesh| mesh.candidates(&job));
     let mut why = messages::explanation(&job, candidates.as_ref());
+    let gpus = mesh.iter().flat_map(|mesh| mesh.nodes.values()).flat_map(|node| node.gpus());
+    let id = job.task.job;
+    if let Some(runs) = messages::measured_runs(gpus, |it| it.job == id || it.shown_job() == id) {
+        why = format!("{why}; {runs}");
+    }
     if let Some(closeness) = mesh.and_then(|mesh| mesh.closeness(&job)) {
         why = format!("{why}; {}", messages::closeness(closeness));
     }

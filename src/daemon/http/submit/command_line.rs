@@ -103,6 +103,7 @@ fn details(submit: &Submit) -> Details {
     if let Some(ResultFiles::Named(wanted)) = brought {
         details.set_results(wanted.patterns);
     }
+    details.measures_share = submit.measures_share();
     details.time_limit_secs = submit.time_limit.map(|limit| limit.secs);
     details
 }

@@ -68,7 +68,8 @@ pub(in crate::daemon::http) fn draft(
     let (array, files) = (array(&submit)?, job_files(&submit)?);
     let data = job_data(&submit)?;
     let command_line = command_line(&submit);
-    Ok(Draft {
+    let measures_share = submit.measures_share();
+    let mut draft = Draft {
         owner,
         name: submit.name,
         need: Need {
@@ -81,7 +82,7 @@ pub(in crate::daemon::http) fn draft(
             filter: submit.filter,
             exclusive: submit.exclusive,
             machine: submit.machine,
-            shared: submit.shared,
+            shared: submit.shared && !measures_share,
         },
         node: submit.node,
         command: TaskSpec {
@@ -109,7 +110,11 @@ pub(in crate::daemon::http) fn draft(
         key: submit.key.filter(|_| submit.detached),
         notify: submit.notify.map(notify).transpose()?,
         attachment,
-    })
+    };
+    if measures_share {
+        draft.command = draft.command.with_measured_share();
+    }
+    Ok(draft)
 }
 
 fn decoded(text: &str) -> Result<ByteBuf, ApiError> {
@@ -136,7 +141,7 @@ fn check_gpus(submit: &Submit) -> Result<(), ApiError> {
     check_range(submit)
 }
 
-/// A job that shares GPUs has to say how much of their memory it needs.
+/// Only a run with one GPU, which can be repeated, may leave out the size of its share.
 fn check_share(submit: &Submit) -> Result<(), ApiError> {
     let refused = |why: &str, hint| Err(Code::BadShare.error(why).hint(hint));
     match submit {
@@ -145,8 +150,13 @@ fn check_share(submit: &Submit) -> Result<(), ApiError> {
             refused("a job cannot have a whole node and share its GPUs", "leave one of them out")
         }
         Submit { gpus: 0, .. } => refused("a job without GPUs shares none", "leave out --share"),
-        Submit { gpu_memory_bytes: None, .. } => refused(
-            "a job that shares a GPU must say how much of its memory it needs",
+        Submit { gpu_memory_bytes: Some(_), .. } => Ok(()),
+        Submit { gpus: 2.., .. } | Submit { nodes: Some(2..), .. } => refused(
+            "a job that shares several GPUs must say how much of their memory it needs",
+            "add e.g. --gpu-mem 12G",
+        ),
+        _ if submit.terminal || submit.details.service.is_some() => refused(
+            "a shell or a service that shares a GPU must say how much of its memory it needs",
             "add e.g. --gpu-mem 12G",
         ),
         Submit { .. } => Ok(()),

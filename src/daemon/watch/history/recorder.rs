@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::series::{COARSE, FINE, Series};
 use crate::core::executor::ledger::LeaseRecord;
+use crate::model::card::card_memory;
 use crate::model::cbor::is_default;
 use crate::model::id::{GpuUuid, JobId};
 use crate::model::report::Gpu;
@@ -75,6 +76,9 @@ pub(super) struct Slice {
     /// From when on the task is known to have lived to see this daemon.
     #[serde(skip)]
     alive_from: WallTime,
+    /// Whether the task has `--share` without a size. Its share then changes with its neighbours.
+    #[serde(skip)]
+    is_measured: bool,
 }
 
 /// What one GPU did in one slice.
@@ -196,11 +200,33 @@ impl Recorder {
             waited_ms,
             share_bytes: lease.share_bytes,
             gave_way: false,
+            is_measured: lease.run().is_some(),
             alive_from: WallTime(now.0.saturating_add(FOUND_DEAD_WITHIN)),
             gpus: lease.gpus.iter().map(|(uuid, _)| gpu(uuid)).collect(),
         };
         self.running.insert(lease.task, slice);
         self.cut(lease.task, lease.since);
+        self.divide_gpus(now);
+    }
+
+    /// Gives the measured runs on each GPU equal parts of it from this time on.
+    fn divide_gpus(&mut self, at: WallTime) {
+        let mut runs = BTreeMap::<GpuUuid, Vec<TaskId>>::new();
+        for slice in self.running.values().filter(|slice| slice.is_measured) {
+            for gpu in &slice.gpus {
+                runs.entry(gpu.card.uuid.clone()).or_default().push(slice.task);
+            }
+        }
+        for (uuid, tasks) in runs {
+            let card = self.cards.iter().find(|card| card.uuid == uuid).filter(|_| tasks.len() > 1);
+            let share = card.map(|card| card_memory(card.memory_bytes) / tasks.len() as u64);
+            for task in tasks {
+                if self.running[&task].share_bytes != share {
+                    self.cut(task, at);
+                    self.running.entry(task).and_modify(|slice| slice.share_bytes = share);
+                }
+            }
+        }
     }
 
     pub(super) fn interrupt(&mut self, task: TaskId) {
@@ -210,7 +236,9 @@ impl Recorder {
     /// Returns whether the task had GPUs.
     pub(super) fn end(&mut self, task: TaskId, at: WallTime) -> bool {
         self.cut(task, at);
-        self.running.remove(&task).is_some()
+        let had_gpus = self.running.remove(&task).is_some();
+        self.divide_gpus(at);
+        had_gpus
     }
 
     /// The same for a task that has ended without an outcome. If that is noticed right after a
@@ -252,6 +280,8 @@ impl Recorder {
         let jobs = std::mem::take(&mut self.jobs).into_iter().collect();
         let sample = Sample { at, gpus: cards.iter().filter_map(load).collect(), jobs };
         self.cards = cards;
+        // The memory of a GPU is not known before the first reading.
+        self.divide_gpus(at);
         let before = std::mem::replace(&mut self.sampled_at, at);
         self.measure(&sample, before);
         let has_means = !self.coarse.is_empty() || !self.coarse_jobs.is_empty();

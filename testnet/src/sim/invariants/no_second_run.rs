@@ -94,6 +94,7 @@ impl Invariant for Rule {
                 self.failed.insert(*task);
                 self.interrupted.extend((**outcome == Outcome::requeued()).then_some(*task));
             }
+            Fact::Harmed { task, .. } => _ = self.interrupted.insert(*task),
             Fact::Boots { .. } => {
                 self.ran.retain(|_, (task, _)| !self.stale.have_forgotten(*task));
             }

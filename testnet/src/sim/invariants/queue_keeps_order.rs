@@ -5,6 +5,8 @@
 //! avoids some after a failure, may be passed. A job may be passed on temporary nodes, which
 //! do not take all jobs.
 //!
+//! A run that joins others on their GPU may pass, within the limits of another rule.
+//!
 //! Which of two users comes first depends on what the controller knew about their GPU time. The
 //! unit tests of the queue check that.
 
@@ -61,6 +63,7 @@ impl Invariant for Rule {
             }
             Fact::JoinsTemporarily { node, .. } => _ = self.temporary.insert(*node),
             Fact::Accepted { lease, .. } => _ = self.accepted.insert(lease.task.attempt_id()),
+            Fact::Submitted { temper, .. } if temper.shares && temper.grace_secs.is_none() => {}
             Fact::Submitted { job, need, temper, homes } if temper.grace_secs.is_none() => {
                 let machine = homes.last().copied();
                 let limit_secs = temper.limit_secs.unwrap_or(u64::MAX);

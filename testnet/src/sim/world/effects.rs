@@ -97,6 +97,14 @@ impl World {
                     terms.avoided = AvoidedNodes::default();
                 }
             }
+            Some(Sabotage::ForgetRepeats) => {
+                let runs = request.submitter.iter_mut().flat_map(|by| &mut by.terms.run);
+                runs.for_each(|run| run.is_repeated = false);
+            }
+            Some(Sabotage::ConfuseUsers) => request.submitter.iter_mut().for_each(|by| by.in_mesh = true),
+            Some(Sabotage::SweepsFirst) if request.submitter.is_some_and(|by| by.terms.run.is_some()) => {
+                request.priority = 9;
+            }
             Some(Sabotage::InventRequirements) => {
                 if let Some(Submitter { terms, .. }) = &mut request.submitter {
                     terms.requirements.image = Some(Architecture::Other);
@@ -142,6 +150,12 @@ impl World {
                 let (epoch, secret) = (record.epoch, record.spec.task_secret());
                 let asks = core.is_some_and(|node| node.jobs().awaits_question(task));
                 let batch = record.spec.batch.clone();
+                let measured = record.spec.task.as_deref().filter(|it| it.measured_command().is_some());
+                let forgets = self.sabotage == Some(Sabotage::ForgetRepeats);
+                let (command, restarts) = match measured {
+                    Some(command) => (command.clone(), if forgets { 0 } else { record.restarts() }),
+                    None => (TaskSpec::default(), 0),
+                };
                 let origin = record.spec.origin.and_then(|origin| self.machine_of(origin));
                 self.submitters.entry(task.job).or_insert_with(|| origin.unwrap_or(machine));
                 if let Some(batch) = &batch {
@@ -170,14 +184,14 @@ impl World {
                     owner,
                     name,
                     home_name: String::new(),
-                    command: TaskSpec::default(),
+                    command,
                     follow: false,
                     epoch,
                     is_from_elsewhere: false,
                     mandate: None,
                     secret,
                     asks,
-                    restarts: 0,
+                    restarts,
                     waited_ms: None,
                     batch,
                     team: None,

@@ -6,6 +6,7 @@ use gpuvine::core::node::Input;
 use gpuvine::model::grant::{Grant, Refusal};
 use gpuvine::model::machine_need::MachineNeed;
 use gpuvine::model::replica::TaskHome;
+use gpuvine::model::sharing::Run;
 use gpuvine::model::signed::Signed;
 use gpuvine::model::stream::{Frame, ProtocolError, ToExecutor, ToHome};
 use gpuvine::model::task::{Outcome, TaskId};
@@ -117,15 +118,15 @@ impl World {
     fn present_grant(&mut self, id: StreamId, grant: Signed<Grant>) {
         let Some(stream) = self.streams.get(&id) else { return };
         let (machine, home) = (stream.node, stream.home);
-        let Some((epoch, secret)) = stream.offer().map(|it| (it.epoch, it.secret)) else {
-            return;
-        };
+        let Some(offered) = stream.offer() else { return };
+        let (epoch, secret) = (offered.epoch, offered.secret);
+        let run = offered.command.measured_command().map(|it| Run::new(it, offered.restarts));
         let Some(node) = &self.machines[machine].node else { return };
         let stolen = self.sabotage == Some(Sabotage::StolenGrants);
         let thief = (home + usize::from(stolen)) % self.machines.len();
         let limit_secs = self.tempers.get(&grant.value().job).and_then(|it| it.limit_secs);
         let Label { owner, name } = self.label(grant.value().job);
-        let (submitter, array) = self.terms_of(home, grant.value()).unzip();
+        let (submitter, array) = self.terms_of(home, grant.value(), run).unzip();
         let offer = Offer {
             offer: id.0,
             home: TaskHome { node: self.machines[thief].id, epoch, secret },

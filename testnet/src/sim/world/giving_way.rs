@@ -8,6 +8,7 @@ use gpuvine::model::id::JobId;
 use gpuvine::model::mandate::Submitter;
 use gpuvine::model::outbox::Outbox;
 use gpuvine::model::report::Loan;
+use gpuvine::model::sharing::Run;
 use gpuvine::model::task::Outcome;
 use gpuvine::model::terms::{LeaseTerms, Notice};
 use gpuvine::model::time::Duration;
@@ -22,20 +23,21 @@ use crate::sim::sabotage::Sabotage;
 const LEAST_RUN: Duration = Duration::from_secs(1);
 
 impl World {
-    /// For the lease of a preemptible task or a replica: its submitter, and its whole job.
+    /// For the lease of a preemptible task, a replica or a measured run: its submitter, and its whole job.
     pub(super) fn terms_of(
         &self,
         home: usize,
         grant: &Grant,
+        run: Option<Run>,
     ) -> Option<(Submitter, Option<JobId>)> {
         let invented = (self.sabotage == Some(Sabotage::InventAgreements)).then_some(1);
         let temper = self.tempers.get(&grant.job)?;
         let grace_secs = temper.grace_secs.or(invented);
-        if grace_secs.is_none() && !temper.is_service {
+        if grace_secs.is_none() && !temper.is_service && run.is_none() {
             return None;
         }
         let terms =
-            LeaseTerms::new(grace_secs, LEAST_RUN, grant.attempt.0.saturating_sub(1)).into();
+            LeaseTerms::new(grace_secs, LEAST_RUN, grant.attempt.0.saturating_sub(1)).with_run(run).into();
         let jobs = self.machines[home].node.as_ref().map(Node::jobs);
         let spec = jobs.and_then(|it| it.find(grant.job)).map(|it| &it.spec);
         let node = spec.and_then(|it| it.origin).unwrap_or(grant.home);

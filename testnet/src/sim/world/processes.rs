@@ -8,6 +8,7 @@ use gpuvine::model::task::{Outcome, TaskId};
 use gpuvine::model::time::{Duration, Instant};
 use rand::RngExt as _;
 
+use super::sharing::{note_harm, run_of};
 use super::{Scope, World};
 use crate::sim::invariants::Fact;
 use crate::sim::machine::{LocalTask, Process, Temper};
@@ -83,12 +84,14 @@ impl World {
         let count = gpus.len();
         let share_bytes = process.lease.share_bytes;
         self.checks.see(&Fact::Now(self.now));
-        self.checks.see(&Fact::Started { machine, task, gpus: &gpus, share_bytes });
+        let is_measured = run_of(&process).is_some();
+        self.checks.see(&Fact::Started { machine, task, gpus: &gpus, share_bytes, is_measured });
         self.say(machine, "starts", format_args!("{task} on {count} GPUs"));
 
         process.batch = self.batches.get(&task.job).cloned();
         self.machines[machine].processes.insert(task, process);
         self.watch_contact(machine, task);
+        self.begin_run(machine, task);
         for _ in 0..temper.writes {
             let after = temper.runs.mul_f64(self.rng.random_range(0.0..1.0));
             self.process(machine, task, after, Step::Write);
@@ -228,6 +231,11 @@ impl World {
             }
             Step::Gone => {
                 process.end(now);
+                if note_harm(process) {
+                    let batch = process.batch.as_ref();
+                    let element = batch.map_or((task.job, 0), |it| (it.array, it.first));
+                    self.checks.see(&Fact::Harmed { machine, task, element });
+                }
                 let (Some(outcome), io) = (process.outcome.clone(), process.io) else { return };
                 self.checks.see(&Fact::Gone { task, outcome: &outcome, io });
                 self.say(machine, "gone", format_args!("{task} {outcome:?}"));

@@ -71,11 +71,13 @@ impl World {
     /// Adds what the membership of a job's submitter proves, as the daemon's executor does.
     pub(super) fn with_proven_owner(&self, offer: Offer) -> Offer {
         let Some(&machine) = self.submitters.get(&offer.grant.value().job) else { return offer };
-        if self.member(machine).is_none() && !self.options.faults.has(Fault::Temporary) {
+        let needs_proof = [Fault::Temporary, Fault::Share].map(|it| self.options.faults.has(it));
+        if self.member(machine).is_none() && !needs_proof.contains(&true) {
             return offer;
         }
         let user = self.user(machine);
-        let proven = Submitter::new(self.machines[machine].id, user.is_some());
+        let in_mesh = user.is_some() || self.sabotage == Some(Sabotage::ConfuseUsers);
+        let proven = Submitter::new(self.machines[machine].id, in_mesh);
         let terms = offer.submitter.unwrap_or(proven).terms;
         Offer {
             may_submit: self.rights(machine).submit,

@@ -110,6 +110,10 @@ impl World {
             }
             let temper = self.notifying(job, ranked(job, temper));
             let (need, temper) = self.with_software(job, shared(job, need), temper);
+            let temper = self.with_sharing(job, &need, temper);
+            if temper.shares && temper.elements > 0 {
+                self.plan_rival(machine, job, after);
+            }
             self.schedule(after, at, move |world| world.submit(machine, job, need, temper));
             if self.options.faults.has(Fault::Cancel) && temper.elements > 2 {
                 let index = (job.bits() / 2_097_152) as u32 % temper.elements;
@@ -267,6 +271,8 @@ impl World {
         let packages = temper.software.map(|_| b"uv.lock".to_vec().into());
         let task = TaskSpec { time_limit, contact_limit, packages, ..TaskSpec::default() }
             .with_grace(temper.grace_secs);
+        let invents_sharing = self.sabotage == Some(Sabotage::InventSharing) && need.gpus == 1;
+        let task = if temper.shares || invents_sharing { task.with_measured_share() } else { task };
         let has_holders = detached || temper.lasts;
         let has_task = has_holders
             || time_limit.is_some()

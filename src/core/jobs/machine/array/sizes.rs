@@ -34,9 +34,10 @@ pub(super) struct Sizes {
 impl Sizes {
     pub(super) fn of(spec: &JobSpec, pace: Option<Pace>) -> Self {
         let elements = spec.array.as_ref().map_or(0, |array| array.indexes.len());
-        // Otherwise each element has its own results.
+        // Otherwise each element has its own results, or is measured by itself.
         let may_batch = spec.task.as_ref().is_none_or(|task| task.carried.is_none())
-            && spec.details().sweep.is_none();
+            && spec.details().sweep.is_none()
+            && !spec.measures_share();
         let are_long = may_batch
             && elements >= FEWEST_BATCHES * LONG_BATCH_MIN
             && spec.task.as_ref().is_some_and(|task| task.has_long_batches());

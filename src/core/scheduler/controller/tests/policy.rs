@@ -283,6 +283,33 @@ fn booked_gpus_take_jobs_that_end_before_or_give_way() {
 }
 
 #[test]
+fn a_job_that_runs_into_the_next_reservation_is_told_the_time_that_fits() {
+    let mut lab = Lab::new(&[1]);
+    let day = |number: u64| WallTime(number * 86_400_000);
+    for (user, first) in [("ada", 0), ("bob", 1)] {
+        let (from, until, gpus) = (day(first), day(first + 1), [GpuUuid("1-0".into())].into());
+        lab.rule(user).bookings.push(Booking { id: user.into(), from, until, gpus, nodes: "n".into() });
+    }
+    lab.rule("*").max_time_secs = Some(3 * 86_400);
+    assert!(!lab.starts(minutes(3 * 24 * 60, job(1, "ada", 1))));
+    let advice = "the job's time limit is an admin's cap of 3days, but --time 23h would fit";
+    assert!(lab.notes[&1].ends_with(advice), "{}", lab.notes[&1]);
+    assert!(lab.starts(minutes(23 * 60, job(2, "ada", 1))));
+}
+
+#[test]
+fn an_array_is_short_only_if_all_of_it_is() {
+    for (elements, first) in [(3, 2), (4, 3)] {
+        let mut lab = Lab::new(&[1]);
+        let mut element = minutes(5, job(2, "ada", 1));
+        element.submitter.as_mut().unwrap().terms.elements = elements;
+        assert!(lab.starts(job(1, "eve", 1)) && !lab.starts(job(3, "bob", 1)));
+        assert!(!lab.starts(element));
+        assert_eq!(lab.end(1), [first]);
+    }
+}
+
+#[test]
 fn a_workstation_takes_only_its_owners_jobs_and_preemptible_ones() {
     let mut lab = Lab::new(&[3]);
     lab.scheduler.fleet[0].set_loan(Some(&Loan { owner: "ada".into(), is_open: true }));
