@@ -55,10 +55,13 @@ impl ResourceRequest {
         self.time_limit_secs.is_some_and(|secs| secs.saturating_mul(runs) <= SHORT.as_secs())
     }
 
-    /// Whether it is for a run that may join other runs on their GPU.
+    /// Whether it is for a run that may join other runs on their GPUs.
     pub(crate) fn may_join(&self) -> bool {
-        let has_one_gpu = self.gpus() == 1 && self.need.takes_whole_gpus() && !self.need.exclusive;
-        has_one_gpu && self.terms().run.is_some_and(|run| !run.is_repeated)
+        let need = &self.need;
+        let has_fixed_gpus = need.takes_whole_gpus() && !need.exclusive && need.gpus_most.is_none();
+        has_fixed_gpus
+            && self.others.is_empty()
+            && self.terms().run.is_some_and(|run| !run.is_repeated)
     }
 
     /// The number of GPUs on all nodes.

@@ -46,7 +46,7 @@ pub(crate) struct Replay {
     /// Share of the jobs that agree to interruptions, each of which costs 60 s
     #[arg(long, value_name = "0..1", default_value_t = 0.0, value_parser = share)]
     preemptible: f64,
-    /// Share of the users whose jobs with one GPU are light, and have `--share`
+    /// Share of the users whose jobs on one node are light, and have `--share`
     #[arg(long, value_name = "0..1", default_value_t = 0.0, value_parser = share)]
     #[arg(conflicts_with = "preemptible")]
     light: f64,

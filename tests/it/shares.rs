@@ -100,7 +100,7 @@ async fn three_jobs_share_a_gpu_and_a_fourth_waits_until_one_has_ended() {
     }
     until(alpha, &["show", "whole"], "running").await;
     alpha.output(&["cancel", "whole"]).await.unwrap();
-    let refused = gpuvine(alpha, &["run", "--share", "-G2", "--", "true"], b"").await;
+    let refused = gpuvine(alpha, &["run", "--share", "-G1", "-N2", "--", "true"], b"").await;
     let told = text(&refused.stderr);
     assert!(code(&refused) == 1 && told.contains("must say how much"), "{told}");
     mesh.stop().await.unwrap();

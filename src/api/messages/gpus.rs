@@ -51,7 +51,8 @@ pub(crate) fn measured_runs<'a>(
     let own = |gpu: &'a Gpu| gpu.leases().filter(|lease| is_of_job(lease));
     let gpus: Vec<&Gpu> = gpus.filter(|gpu| own(gpu).next().is_some()).collect();
     let used = largest_run(gpus.iter().flat_map(|gpu| own(gpu)))?;
-    let runs = gpus.iter().flat_map(|gpu| gpu.leases()).count();
+    let runs = gpus.iter().flat_map(|gpu| gpu.leases()).map(LeaseView::attempt_id);
+    let runs = runs.collect::<std::collections::BTreeSet<_>>().len();
     Some(format!("measured: {used}; {} on {}", number(runs, "run"), number(gpus.len(), "GPU")))
 }
 

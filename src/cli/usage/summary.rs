@@ -73,7 +73,7 @@ fn share_hint(job: &JobView, used: &UsageRow) -> Option<String> {
     let peak = used.memory_peak_bytes.filter(|peak| *peak >= PEAK_FROM_BYTES)?;
     let load = (used.utilization()? * 100.0).ceil() as u64;
     let runs = runs_per_gpu(peak, load, used.memory_bytes?);
-    (has_waited && job.gpus_needed == 1 && job.details.service.is_none() && runs > 1).then(|| {
+    (has_waited && job.details.service.is_none() && runs > 1).then(|| {
         format!("its runs have waited for GPUs: with --share, up to {runs} would run on each GPU")
     })
 }

@@ -5,6 +5,7 @@ use crate::core::executor::ledger::{Offer, RunReading};
 use crate::core::scheduler::sharing;
 use crate::model::grant::Refusal;
 use crate::model::outbox::Outbox;
+use crate::model::report::Gpu;
 use crate::model::time::{Instant, WallTime};
 
 impl Node {
@@ -33,12 +34,15 @@ impl Node {
         self.take_turn(now, at, out, Self::on_leases_changed);
     }
 
-    /// Refuses a run that would join others on a GPU which the latest reading shows as full.
+    /// Refuses a run that would join others, unless it gets just their GPUs and the latest reading
+    /// shows room there.
     pub(super) fn lack_of_room(&self, offer: &Offer) -> Option<Refusal> {
         offer.submitter?.terms.run?;
-        let report = self.report();
-        let (uuid, _) = offer.grant.value().gpus.first()?;
-        let gpu = report.gpu(uuid).filter(|gpu| gpu.lease.is_some())?;
-        (!sharing::has_room(report, gpu)).then(|| Refusal::Taken { gpu: uuid.clone() })
+        let (report, granted) = (self.report(), &offer.grant.value().gpus);
+        let is_granted = |gpu: &&Gpu| granted.iter().any(|(uuid, _)| *uuid == gpu.uuid);
+        let place = sharing::places(report).into_iter().find(|it| it.iter().any(is_granted))?;
+        let is_same = place.len() == granted.len() && place.iter().all(is_granted);
+        let may_join = is_same && sharing::has_room(report, &place);
+        (!may_join).then(|| Refusal::Taken { gpu: place[0].uuid.clone() })
     }
 }

@@ -278,15 +278,17 @@ pub fn could_fill(need: &Need, report: &Report) -> bool {
     is_wanted_node(need, report) && matching(need, report).count() >= need.gpus as usize
 }
 
-/// Whether a node would have the GPUs for a need if this one, which is in use, were free.
-pub(super) fn lacks_only(need: &Need, report: &Report, gpu: &Gpu) -> bool {
+/// Whether a node would have the GPUs for a need if these, which are in use, were free. With
+/// `takes_all`, the need has to get just these.
+pub(super) fn lacks_only(need: &Need, report: &Report, in_use: &[&Gpu], takes_all: bool) -> bool {
     let (gpus, wanted) = usable(need, report);
-    let free = gpus.iter().filter(|other| other.is_free()).count();
-    report.state == NodeState::Serving
-        && is_wanted_node(need, report)
-        && wanted > 0
-        && free + 1 >= wanted
-        && gpus.iter().any(|other| other.uuid == gpu.uuid)
+    let freed = gpus.iter().filter(|gpu| in_use.iter().any(|it| it.uuid == gpu.uuid)).count();
+    let free = gpus.iter().filter(|gpu| gpu.is_free()).count();
+    let has_enough = match takes_all {
+        true => freed == wanted && freed == in_use.len(),
+        false => freed > 0 && wanted > 0 && free + freed >= wanted,
+    };
+    has_enough && report.state == NodeState::Serving && is_wanted_node(need, report)
 }
 
 /// Whether so many nodes that stay on could fill a need. Other nodes then do not get the job: it

@@ -6,6 +6,7 @@
 //! Always true: a run has only neighbours of its own user that are measured, too, and a repeated
 //! run has none.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::model::mandate::Submitter;
@@ -75,30 +76,44 @@ pub(crate) fn is_open_to(gpu: &Gpu, by: Submitter, owner: &str) -> bool {
     shares(by) && is_divisible && gpu.lease.is_some() && gpu.leases().all(is_alike)
 }
 
-/// What keeps one more run from a GPU that [is open](is_open_to) to it.
+/// The GPUs of a node that have measured runs. Those with the same runs are one place.
+pub(crate) fn places(report: &Report) -> Vec<Vec<&Gpu>> {
+    let mut places = BTreeMap::<_, Vec<&Gpu>>::new();
+    for gpu in &report.gpus {
+        if gpu.lease.as_ref().is_some_and(|lease| lease.terms().run.is_some()) {
+            places.entry(gpu.leases().map(LeaseView::attempt_id).min()).or_default().push(gpu);
+        }
+    }
+    let mut places: Vec<_> = places.into_values().collect();
+    places.sort_unstable_by_key(|gpus| gpus[0].index);
+    places
+}
+
+/// What keeps one more run from a [place](places) that [is open](is_open_to) to it.
 ///
 /// `newcomer` is the size of the earlier runs of its command, and `known` gives the same for a
 /// lease. A run of an unknown command counts like the largest of its neighbours.
 pub(crate) fn obstacle(
     report: &Report,
-    gpu: &Gpu,
+    gpus: &[&Gpu],
     newcomer: Option<RunSize>,
     known: &dyn Fn(&LeaseView) -> Option<RunSize>,
 ) -> Option<NoJoin> {
-    if gpu.leases().count() >= SHARES_MAX {
+    let first = gpus.first()?;
+    if first.leases().count() >= SHARES_MAX {
         return Some(NoJoin::Full);
     }
     let idle_cpus = report.leases().filter_map(measured).map(|run| run.idle_cpus).min();
-    let (Some(largest), Some(idle_cpus)) = (largest_on(gpu, known), idle_cpus) else {
-        let has_memory = gpu.leases().any(|lease| measured(lease).is_some());
+    let (Some(largest), Some(idle_cpus)) = (largest_on(first, known), idle_cpus) else {
+        let has_memory = first.leases().any(|lease| measured(lease).is_some());
         return Some(if has_memory { NoJoin::Growing } else { NoJoin::NoMemoryYet });
     };
     let newcomer = newcomer.unwrap_or(largest);
     let typical = newcomer.at_least(largest);
 
-    let on_gpu = || expected_on(gpu, known).map(|(_, size)| size).chain([newcomer]);
-    let gpu_bytes = on_gpu().map(RunSize::gpu_bytes).sum();
-    if with_margin(gpu_bytes).saturating_add(gpu.foreign_bytes) > gpu.memory_bytes {
+    let on_gpu = || expected_on(first, known).map(|(_, size)| size).chain([newcomer]);
+    let gpu_bytes = with_margin(on_gpu().map(RunSize::gpu_bytes).sum());
+    if gpus.iter().any(|gpu| gpu_bytes.saturating_add(gpu.foreign_bytes) > gpu.memory_bytes) {
         return Some(NoJoin::Memory(typical));
     }
     if on_gpu().map(|size| u64::from(size.gpu_load)).sum::<u64>() > LOAD_MAX {
@@ -107,7 +122,7 @@ pub(crate) fn obstacle(
 
     // The node's idle CPUs and free RAM do not show what runs have yet to take.
     let (mut cpus, mut ram_mib) = (u64::from(newcomer.cpu_load), u64::from(newcomer.ram_mib));
-    for (present, expected) in report.gpus.iter().flat_map(|gpu| expected_on(gpu, known)) {
+    for (present, expected) in places(report).iter().flat_map(|gpus| expected_on(gpus[0], known)) {
         cpus += u64::from(expected.cpu_load - present.cpu_load);
         ram_mib += u64::from(expected.ram_mib - present.ram_mib);
     }
@@ -118,10 +133,10 @@ pub(crate) fn obstacle(
     (ram_bytes > report.memory_free_bytes).then_some(NoJoin::Ram(typical))
 }
 
-/// Whether a node's own figures leave any room on a GPU.
-pub(crate) fn has_room(report: &Report, gpu: &Gpu) -> bool {
+/// Whether a node's own figures leave any room in a place.
+pub(crate) fn has_room(report: &Report, gpus: &[&Gpu]) -> bool {
     let present = |lease: &LeaseView| Some(measured(lease).unwrap_or_default().size);
-    obstacle(report, gpu, Some(RunSize::default()), &present).is_none()
+    obstacle(report, gpus, Some(RunSize::default()), &present).is_none()
 }
 
 /// The memory that a new run may take of a GPU, so that its neighbours keep their margin.
@@ -157,7 +172,7 @@ fn expected_on<'a>(
     known: &'a dyn Fn(&LeaseView) -> Option<RunSize>,
 ) -> impl Iterator<Item = (RunSize, RunSize)> {
     let largest = largest_on(gpu, known).unwrap_or_default();
-    gpu.leases().filter(|lease| lease.terms().run.is_some()).map(move |lease| {
+    gpu.leases().map(move |lease| {
         let Measured { size, is_steady, .. } = measured(lease).unwrap_or_default();
         let usual = known(lease).unwrap_or(largest);
         // A steady run may still grow late, as another run of its command has.

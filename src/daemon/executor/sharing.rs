@@ -142,10 +142,10 @@ pub(crate) async fn measure(launcher: Arc<Launcher>) {
         let loads = meter.read().await;
         let size_of = |local: &LocalTask| {
             let gpu_bytes = gpu_memory.get(&local.task.to_string()).copied().unwrap_or(0);
-            let gpu = local.gpus.first().and_then(|uuid| gpus.get(uuid));
+            let utilizations = local.gpus.iter().filter_map(|uuid| gpus.get(uuid)?.utilization);
             RunSize {
                 gpu_mib: u32::try_from(gpu_bytes.div_ceil(1 << 20)).unwrap_or(u32::MAX),
-                gpu_load: gpu.and_then(|gpu| gpu.utilization).map_or(0, u32::from),
+                gpu_load: utilizations.max().map_or(0, u32::from),
                 ..loads.get(&local.task.job).copied().unwrap_or_default()
             }
         };
@@ -171,7 +171,7 @@ impl Launcher {
         if local.sharing.run.is_none() {
             return;
         }
-        for neighbour in self.table.running().iter().filter(|other| other.gpus == local.gpus) {
+        for neighbour in self.tasks_on(&local.gpus) {
             neighbour.sharing.note_neighbour();
             local.sharing.note_neighbour();
         }
@@ -213,7 +213,8 @@ impl Launcher {
         let gpus: Vec<GpuUuid> = lease.gpus.iter().map(|(uuid, _)| uuid.clone()).collect();
         let bytes = match lease.share_bytes {
             Some(bytes) => bytes,
-            None => self.room_beside_neighbours(lease.run().and(gpus.first())?).await?,
+            None if lease.run().is_some() => self.room_beside_neighbours(&gpus).await?,
+            None => return None,
         };
         let limited = async {
             let supervisor = timeout(PATIENCE, self.backend.supervisors.fork_named()).await??;
@@ -224,11 +225,22 @@ impl Launcher {
         limited.await.map_err(failed).ok()
     }
 
-    /// What a run may take of a GPU. `None` if no other task runs there.
-    async fn room_beside_neighbours(&self, uuid: &GpuUuid) -> Option<u64> {
-        self.table.running().iter().find(|other| other.gpus.contains(uuid))?;
-        let all = self.gpus.inventory().iter().find(|gpu| gpu.uuid == *uuid)?.memory_bytes;
-        let figures = self.gpus.look(false).await?.into_iter().find(|gpu| gpu.uuid == *uuid)?;
-        Some(limit_of_newcomer(all, figures.memory_free_bytes?))
+    /// What a run may take of each of its GPUs. `None` if no other task runs there.
+    async fn room_beside_neighbours(&self, gpus: &[GpuUuid]) -> Option<u64> {
+        self.tasks_on(gpus).first()?;
+        let (inventory, figures) = (self.gpus.inventory(), self.gpus.look(false).await?);
+        let room = |uuid: &GpuUuid| {
+            let all = inventory.iter().find(|gpu| gpu.uuid == *uuid)?.memory_bytes;
+            let free = figures.iter().find(|gpu| gpu.uuid == *uuid)?.memory_free_bytes?;
+            Some(limit_of_newcomer(all, free))
+        };
+        gpus.iter().filter_map(room).min()
+    }
+
+    /// The running tasks that have any of these GPUs.
+    fn tasks_on(&self, gpus: &[GpuUuid]) -> Vec<Arc<LocalTask>> {
+        let mut tasks = self.table.running();
+        tasks.retain(|local| local.gpus.iter().any(|uuid| gpus.contains(uuid)));
+        tasks
     }
 }

@@ -115,13 +115,12 @@ fn index_of(task: JobId) -> usize {
 impl<'a> Cluster<'a> {
     fn new(jobs: &'a [Job], nodes: &[u32]) -> Self {
         let report = |(number, gpus): (u64, &u32)| {
-            let gpu =
-                |index| Gpu {
-                    uuid: GpuUuid(format!("{number}-{index}")),
-                    index,
-                    memory_bytes: u64::from(light::GPU_MIB) << 20,
-                    ..Gpu::default()
-                };
+            let gpu = |index| Gpu {
+                uuid: GpuUuid(format!("{number}-{index}")),
+                index,
+                memory_bytes: u64::from(light::GPU_MIB) << 20,
+                ..Gpu::default()
+            };
             Report { gpus: (0..*gpus).map(gpu).collect(), ..node(number, 0) }
         };
         let mut homes = BTreeMap::new();
@@ -169,10 +168,10 @@ impl<'a> Cluster<'a> {
     fn take_memory(&mut self, index: usize) {
         let Some(mib) = self.jobs[index].shared_mib else { return };
         let neighbours = self.jobs_on_gpu_of(index).into_iter().filter(|other| *other != index);
-        let has_memory = |other: &usize| {
-            self.progress[*other].started + light::STARTS_UP_FOR <= self.now
-        };
-        let used: u32 = neighbours.filter(has_memory).filter_map(|it| self.jobs[it].shared_mib).sum();
+        let has_memory =
+            |other: &usize| self.progress[*other].started + light::STARTS_UP_FOR <= self.now;
+        let used: u32 =
+            neighbours.filter(has_memory).filter_map(|it| self.jobs[it].shared_mib).sum();
         if used + mib <= light::GPU_MIB {
             return self.change_terms(index, |terms| {
                 terms.run.iter_mut().for_each(|run| run.measured = Some(light::measured(mib)));
@@ -188,7 +187,8 @@ impl<'a> Cluster<'a> {
 
     /// The jobs on the GPU of a light job, with that job.
     fn jobs_on_gpu_of(&self, index: usize) -> Vec<usize> {
-        let nodes = self.progress[index].nodes.iter().filter(|_| self.jobs[index].shared_mib.is_some());
+        let nodes =
+            self.progress[index].nodes.iter().filter(|_| self.jobs[index].shared_mib.is_some());
         let gpus = nodes.flat_map(|node| &self.reports[*node].gpus);
         let mut jobs = gpus.map(|gpu| gpu.leases().map(|lease| index_of(lease.job)).collect());
         jobs.find(|jobs: &Vec<usize>| jobs.contains(&index)).unwrap_or_default()
@@ -243,7 +243,8 @@ impl<'a> Cluster<'a> {
             ..Terms::default()
         };
         let submitter = self.submitter(job, terms);
-        let attempt = Attempt(1 + u64::from(progress.interruptions) + u64::from(progress.is_repeated));
+        let attempt =
+            Attempt(1 + u64::from(progress.interruptions) + u64::from(progress.is_repeated));
         let request = ResourceRequest {
             attempt: AttemptId { job: task_id(index, 0), attempt },
             need: Need { gpus: job.gpus_per_node(), ..Need::default() },
@@ -284,8 +285,9 @@ impl<'a> Cluster<'a> {
         let run = self.run(index);
         let (job, progress) = (&self.jobs[index], &mut self.progress[index]);
         let grace_secs = job.is_preemptible.then_some(SAVES.as_secs() as u32);
-        let terms =
-            Terms::from(LeaseTerms::new(grace_secs, LEAST_RUN, progress.interruptions.into()).with_run(run));
+        let terms = Terms::from(
+            LeaseTerms::new(grace_secs, LEAST_RUN, progress.interruptions.into()).with_run(run),
+        );
         (progress.key, progress.started) = (Some(grants[0].value().key), self.now);
         progress.ends = self.now + job.runs + 2 * SAVES * progress.interruptions - progress.ran;
         self.agenda.insert((progress.ends, Event::End(index)));

@@ -5,9 +5,9 @@ use std::f64::consts::TAU;
 
 use gpuvine::model::sharing::{Measured, RunSize};
 use gpuvine::model::time::Duration;
+use rand::rngs::ChaCha12Rng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
-use rand_chacha::ChaCha12Rng;
 
 use super::trace::Job;
 
@@ -24,7 +24,7 @@ const LOAD: u32 = 20;
 /// Lucid (Hu and others, ASPLOS 2023).
 const SPEED_BESIDE_ONE: f64 = 0.94;
 
-/// Makes a part of the users light: their jobs with one GPU share it.
+/// Makes a part of the users light: their jobs on one node share their GPUs.
 pub(super) fn choose(jobs: &mut [Job], part: f64, seed: u64) {
     let mut rng = ChaCha12Rng::seed_from_u64(!seed);
     let users: BTreeSet<String> = jobs.iter().map(|job| job.user.clone()).collect();
@@ -32,7 +32,7 @@ pub(super) fn choose(jobs: &mut [Job], part: f64, seed: u64) {
     users.shuffle(&mut rng);
     // The rounding is random, so that the part is right on average, also in a small lab.
     users.truncate((users.len() as f64 * part + rng.random::<f64>()) as usize);
-    for job in jobs.iter_mut().filter(|job| job.gpus == 1 && users.contains(&job.user)) {
+    for job in jobs.iter_mut().filter(|job| job.nodes == 1 && users.contains(&job.user)) {
         let (radius, angle): (f64, f64) = rng.random();
         let normal = (-2.0 * (1.0 - radius).ln()).sqrt() * (TAU * angle).cos();
         let memory = (MEDIAN_MEMORY * (SPREAD * normal).exp()).min(1.0);

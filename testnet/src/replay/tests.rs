@@ -100,7 +100,10 @@ fn light_jobs_share_their_gpu_and_slow_each_other_down() {
         (job.nodes, job.shared_mib) = (1, Some(gib << 10));
     }
     // The third one joins them, too, does not fit, and is repeated alone.
-    assert_eq!(secs(&cluster::replay(&jobs, &[1], &ProgressBar::hidden()).unwrap().0), [61, 91, 1_031]);
+    assert_eq!(
+        secs(&cluster::replay(&jobs, &[1], &ProgressBar::hidden()).unwrap().0),
+        [61, 91, 1_031]
+    );
 }
 
 #[test]

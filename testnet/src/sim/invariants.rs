@@ -210,7 +210,10 @@ impl Checks {
             ),
             ("harmed_runs_run_alone", Box::new(harmed_runs_run_alone::Rule::default())),
             ("neighbours_have_one_user", Box::new(neighbours_have_one_user::Rule)),
-            ("only_sharing_runs_have_neighbours", Box::new(only_sharing_runs_have_neighbours::Rule)),
+            (
+                "only_sharing_runs_have_neighbours",
+                Box::new(only_sharing_runs_have_neighbours::Rule),
+            ),
             ("sharing_starves_nobody", Box::new(sharing_starves_nobody::Rule::default())),
             ("jobs_survive", Box::new(jobs_survive::Rule::default())),
             ("no_belief_kills", Box::new(no_belief_kills::Rule::default())),

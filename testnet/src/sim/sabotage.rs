@@ -111,7 +111,7 @@ pub(crate) enum Sabotage {
     DropWishes,
     /// A window continues after output that it has never shown.
     SkipUnread,
-    /// Submitters give `--share` to all jobs with one GPU.
+    /// Submitters give `--share` to all jobs with whole GPUs.
     InventSharing,
     /// Controllers and executors take the accounts of all machines for one user.
     ConfuseUsers,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Ledger;
+use super::lease::Lease;
 use crate::model::sharing::{Measured, RunSize};
 use crate::model::task::TaskId;
 use crate::model::time::{Duration, Instant};
@@ -20,7 +21,8 @@ const LOAD_STEP: u32 = 3;
 #[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct RunReading {
-    /// What each run uses at present. Its `gpu_load` is the utilization of its whole GPU.
+    /// What each run uses at present, on the fullest and on the busiest of its GPUs. Its `gpu_load`
+    /// is the utilization of that whole GPU.
     pub runs: BTreeMap<TaskId, RunSize>,
     /// See [`Measured::idle_cpus`].
     pub idle_cpus: u32,
@@ -41,10 +43,11 @@ impl Ledger {
     pub(crate) fn measure(&mut self, reading: &RunReading, now: Instant) -> bool {
         let has_memory = |task: &&TaskId| reading.runs.get(task).is_some_and(|it| it.gpu_mib > 0);
         let mut has_changed = false;
-        for slot in self.slots.values() {
+        for (uuid, slot) in &self.slots {
             let tasks: Vec<&TaskId> = slot.leases.iter().filter(has_memory).collect();
             for task in &tasks {
-                let Some(lease) = self.leases.get_mut(task) else { continue };
+                let is_first_gpu = |lease: &&mut Lease| lease.record.gpus[0].0 == *uuid;
+                let Some(lease) = self.leases.get_mut(task).filter(is_first_gpu) else { continue };
                 let by = lease.record.submitter.as_mut();
                 let Some(run) = by.and_then(|by| by.terms.run.as_mut()) else { continue };
                 let mut size = reading.runs[task];

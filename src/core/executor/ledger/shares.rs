@@ -25,9 +25,8 @@ impl Ledger {
         let unknown = || Refusal::UnknownGpu { gpu: gpu.clone() };
         let slot = self.slots.get(gpu).ok_or_else(unknown)?;
         let shown = self.show(slot);
-        let grant = offer.grant.value();
-        let share = grant.share_bytes;
-        let joins = |by| grant.gpus.len() == 1 && sharing::is_open_to(&shown, by, &offer.owner);
+        let share = offer.grant.value().share_bytes;
+        let joins = |by| sharing::is_open_to(&shown, by, &offer.owner);
         let is_open = match share {
             Some(_) => shown.leases().all(|lease| lease.share_bytes.is_some()),
             None => {

@@ -1,4 +1,5 @@
-//! Lets a run that would have to wait join the runs of its user on a GPU.
+//! Lets a run that would have to wait join the runs of its user on their GPUs. A run with several
+//! GPUs joins only runs with as many, so all runs on a GPU have the same GPUs.
 //!
 //! A GPU that is refilled all the time never becomes free. So a run passes a waiting request that
 //! wants that GPU only while the GPU has a run that got it in its own turn.
@@ -12,38 +13,38 @@ use crate::core::scheduler::placement::{Placed, lacks_only};
 use crate::core::scheduler::sharing::{self, NoJoin};
 use crate::model::report::{Gpu, LeaseView, Report};
 
-/// So many GPUs are named in the note of a run that waits.
+/// So many places are named in the note of a run that waits.
 const NAMED_MAX: usize = 2;
 
 /// The GPUs with measured runs, for one walk through the queue.
 pub(super) struct SharedGpus<'a> {
     current: &'a Current,
-    all: Vec<SharedGpu<'a>>,
+    places: Vec<Place<'a>>,
 }
 
-struct SharedGpu<'a> {
+/// The GPUs that some runs have together. There is at least one.
+struct Place<'a> {
     report: &'a Report,
-    gpu: &'a Gpu,
-    /// Whether an earlier request would start if this GPU were free.
+    gpus: Vec<&'a Gpu>,
+    /// Whether an earlier request would start if these GPUs were free.
     is_wanted: bool,
 }
 
 /// The place of a run beside others.
 pub(super) struct Joined {
     pub(super) place: Placed,
-    /// Whether an earlier request waits for that GPU.
+    /// Whether an earlier request waits for those GPUs.
     pub(super) has_passed: bool,
 }
 
 impl<'a> SharedGpus<'a> {
     pub(super) fn new(current: &'a Current, fleet: &'a Fleet<'_>) -> Self {
-        let mut all = Vec::new();
+        let mut places = Vec::new();
         for report in &fleet.alive {
-            let has_runs = |gpu: &&Gpu| gpu.lease.iter().any(|lease| lease.terms().run.is_some());
-            let gpus = report.gpus.iter().filter(has_runs);
-            all.extend(gpus.map(|gpu| SharedGpu { report, gpu, is_wanted: false }));
+            let place = |gpus| Place { report, gpus, is_wanted: false };
+            places.extend(sharing::places(report).into_iter().map(place));
         }
-        Self { current, all }
+        Self { current, places }
     }
 
     /// Takes note of a request that has to wait for GPUs.
@@ -52,14 +53,14 @@ impl<'a> SharedGpus<'a> {
         if matches!(wait, Wait::Busy { free, .. } if (free as usize) < other_nodes) {
             return;
         }
-        for shared in self.all.iter_mut().filter(|shared| !shared.is_wanted) {
-            shared.is_wanted = shared.is_on_node_of(job)
-                && job.terms.may_use(&shared.gpu.uuid, &left.bookings)
-                && lacks_only(&job.request.need, shared.report, shared.gpu);
+        for place in self.places.iter_mut().filter(|place| !place.is_wanted) {
+            place.is_wanted = place.is_on_node_of(job)
+                && place.gpus.iter().any(|gpu| job.terms.may_use(&gpu.uuid, &left.bookings))
+                && lacks_only(&job.request.need, place.report, &place.gpus, false);
         }
     }
 
-    /// Gives a request the open GPU with the fewest runs.
+    /// Gives a request the open place with the fewest runs.
     ///
     /// # Errors
     /// If it cannot join any runs. The text tells its user why, if there are runs to speak of.
@@ -76,51 +77,58 @@ impl<'a> SharedGpus<'a> {
         let sizes = &self.current.run_sizes;
         let newcomer = sizes.of(by, &request.owner);
         let known = |lease: &LeaseView| sizes.of_lease(lease);
-        let is_open = |shared: &&SharedGpu<'_>| {
-            sharing::is_open_to(shared.gpu, by, &request.owner) && shared.is_left_for(job, left)
+        let is_open = |place: &&Place<'_>| {
+            place.gpus.iter().all(|gpu| sharing::is_open_to(gpu, by, &request.owner))
+                && place.is_left_for(job, left)
         };
 
         let (mut with_room, mut reasons) = (Vec::new(), Vec::new());
-        for shared in self.all.iter().filter(is_open) {
-            let has_turn = !shared.is_wanted || self.has_run_in_turn(shared);
-            let obstacle = sharing::obstacle(shared.report, shared.gpu, newcomer, &known);
+        for place in self.places.iter().filter(is_open) {
+            let has_turn = !place.is_wanted || self.has_run_in_turn(place);
+            let obstacle = sharing::obstacle(place.report, &place.gpus, newcomer, &known);
             match obstacle.or((!has_turn).then_some(NoJoin::Wanted)) {
-                None => with_room.push(shared),
+                None => with_room.push(place),
                 Some(why) if reasons.len() < NAMED_MAX => {
-                    let (index, node) = (shared.gpu.index, &shared.report.name);
+                    let (index, node) = (place.gpus[0].index, &place.report.name);
                     reasons.push(format!("no further run joins GPU {index} of {node}: {why}"));
                 }
                 Some(_) => {}
             }
         }
-        let best = with_room.into_iter().min_by_key(|it| (it.is_wanted, it.gpu.leases().count()));
-        let Some(SharedGpu { report, gpu, is_wanted }) = best else {
+        let best = with_room.into_iter().min_by_key(|it| (it.is_wanted, it.runs().count()));
+        let Some(Place { report, gpus, is_wanted }) = best else {
             return Err((!reasons.is_empty()).then(|| reasons.join("; ")));
         };
-        left.held.take(report.node, &gpu.uuid, None);
+        gpus.iter().for_each(|gpu| left.held.take(report.node, &gpu.uuid, None));
         left.machines.keep(report.node, request.need.machine);
-        let place = (report.node, report.incarnation, vec![(gpu.uuid.clone(), gpu.seq)]);
-        Ok(Joined { place, has_passed: *is_wanted })
+        let gpus = gpus.iter().map(|gpu| (gpu.uuid.clone(), gpu.seq)).collect();
+        Ok(Joined { place: (report.node, report.incarnation, gpus), has_passed: *is_wanted })
     }
 
     /// The runs that an earlier controller has placed may all have passed others.
-    fn has_run_in_turn(&self, SharedGpu { report, gpu, .. }: &SharedGpu<'_>) -> bool {
-        let mut started = gpu.leases().filter_map(|it| self.current.running.get(report.node, it));
+    fn has_run_in_turn(&self, place: &Place<'_>) -> bool {
+        let running = &self.current.running;
+        let mut started = place.runs().filter_map(|lease| running.get(place.report.node, lease));
         started.any(|started| !started.has_passed)
     }
 }
 
-impl SharedGpu<'_> {
+impl Place<'_> {
+    fn runs(&self) -> impl Iterator<Item = &LeaseView> {
+        self.gpus[0].leases()
+    }
+
     fn is_on_node_of(&self, job: &Applicant<'_>) -> bool {
         job.nodes.fleet.iter().any(|report| report.node == self.report.node)
     }
 
-    /// Whether a request would get this GPU if it were free.
+    /// Whether a request could get just these GPUs if they were free.
     fn is_left_for(&self, job: &Applicant<'_>, left: &GpusLeft<'_>) -> bool {
-        let (need, node, uuid) = (&job.request.need, self.report.node, &self.gpu.uuid);
+        let (need, node) = (&job.request.need, self.report.node);
+        let taken = |gpu: &&Gpu| job.nodes.taken(node, &gpu.uuid, left.taken(job, node, &gpu.uuid));
         self.is_on_node_of(job)
-            && lacks_only(need, self.report, self.gpu)
-            && job.nodes.taken(node, uuid, left.taken(job, node, uuid)) == 0
+            && lacks_only(need, self.report, &self.gpus, true)
+            && self.gpus.iter().all(|gpu| taken(gpu) == 0)
             && !left.machines.with_room(need, &[self.report]).is_empty()
     }
 }

@@ -141,7 +141,7 @@ fn check_gpus(submit: &Submit) -> Result<(), ApiError> {
     check_range(submit)
 }
 
-/// Only a run with one GPU, which can be repeated, may leave out the size of its share.
+/// Only a run on one node, which can be repeated, may leave out the size of its share.
 fn check_share(submit: &Submit) -> Result<(), ApiError> {
     let refused = |why: &str, hint| Err(Code::BadShare.error(why).hint(hint));
     match submit {
@@ -151,8 +151,8 @@ fn check_share(submit: &Submit) -> Result<(), ApiError> {
         }
         Submit { gpus: 0, .. } => refused("a job without GPUs shares none", "leave out --share"),
         Submit { gpu_memory_bytes: Some(_), .. } => Ok(()),
-        Submit { gpus: 2.., .. } | Submit { nodes: Some(2..), .. } => refused(
-            "a job that shares several GPUs must say how much of their memory it needs",
+        Submit { nodes: Some(2..), .. } => refused(
+            "a job that shares GPUs of several nodes must say how much of their memory it needs",
             "add e.g. --gpu-mem 12G",
         ),
         _ if submit.terminal || submit.details.service.is_some() => refused(

@@ -23,7 +23,9 @@ impl Invariant for Rule {
                     let held = self.held.entry(gpu.uuid.clone()).or_default();
                     held.insert(*task, (share_bytes.unwrap_or(gpu.memory_bytes), *is_measured));
                     let bytes: u64 = held.values().map(|(bytes, _)| bytes).sum();
-                    if bytes > gpu.memory_bytes && !held.values().all(|(_, is_measured)| *is_measured) {
+                    if bytes > gpu.memory_bytes
+                        && !held.values().all(|(_, is_measured)| *is_measured)
+                    {
                         return Err(format!("{} has too many tasks: {held:?}", gpu.uuid));
                     }
                 }

@@ -66,7 +66,8 @@ impl Rule {
         let Some(gpu) = grant.gpus.first().and_then(|(uuid, _)| report.gpu(uuid)) else {
             return Ok(());
         };
-        let is_measured = |lease: &LeaseView| lease.submitter.is_some_and(|it| it.terms.run.is_some());
+        let is_measured =
+            |lease: &LeaseView| lease.submitter.is_some_and(|it| it.terms.run.is_some());
         if !gpu.leases().any(is_measured) || gpu.on_request {
             return Ok(());
         }

@@ -101,8 +101,12 @@ impl World {
                 let runs = request.submitter.iter_mut().flat_map(|by| &mut by.terms.run);
                 runs.for_each(|run| run.is_repeated = false);
             }
-            Some(Sabotage::ConfuseUsers) => request.submitter.iter_mut().for_each(|by| by.in_mesh = true),
-            Some(Sabotage::SweepsFirst) if request.submitter.is_some_and(|by| by.terms.run.is_some()) => {
+            Some(Sabotage::ConfuseUsers) => {
+                request.submitter.iter_mut().for_each(|by| by.in_mesh = true)
+            }
+            Some(Sabotage::SweepsFirst)
+                if request.submitter.is_some_and(|by| by.terms.run.is_some()) =>
+            {
                 request.priority = 9;
             }
             Some(Sabotage::InventRequirements) => {
@@ -150,7 +154,8 @@ impl World {
                 let (epoch, secret) = (record.epoch, record.spec.task_secret());
                 let asks = core.is_some_and(|node| node.jobs().awaits_question(task));
                 let batch = record.spec.batch.clone();
-                let measured = record.spec.task.as_deref().filter(|it| it.measured_command().is_some());
+                let measured =
+                    record.spec.task.as_deref().filter(|it| it.measured_command().is_some());
                 let forgets = self.sabotage == Some(Sabotage::ForgetRepeats);
                 let (command, restarts) = match measured {
                     Some(command) => (command.clone(), if forgets { 0 } else { record.restarts() }),

@@ -36,8 +36,9 @@ impl World {
         if grace_secs.is_none() && !temper.is_service && run.is_none() {
             return None;
         }
-        let terms =
-            LeaseTerms::new(grace_secs, LEAST_RUN, grant.attempt.0.saturating_sub(1)).with_run(run).into();
+        let terms = LeaseTerms::new(grace_secs, LEAST_RUN, grant.attempt.0.saturating_sub(1))
+            .with_run(run)
+            .into();
         let jobs = self.machines[home].node.as_ref().map(Node::jobs);
         let spec = jobs.and_then(|it| it.find(grant.job)).map(|it| &it.spec);
         let node = spec.and_then(|it| it.origin).unwrap_or(grant.home);

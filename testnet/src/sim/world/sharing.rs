@@ -35,11 +35,11 @@ pub(super) fn run_of(process: &Process) -> Option<Run> {
 }
 
 impl World {
-    /// Lets half of the jobs with one GPU share it, and makes some of them sweeps.
+    /// Lets half of the jobs with whole GPUs of one node share them, and makes some of them sweeps.
     pub(super) fn with_sharing(&self, job: JobId, need: &Need, temper: Temper) -> Temper {
-        let has_one_gpu = need.gpus == 1 && !need.shared && temper.nodes <= 1;
+        let may_share = need.takes_whole_gpus() && temper.nodes <= 1;
         let drawn = job.bits() >> 52 & 7;
-        if !self.options.faults.has(Fault::Share) || !has_one_gpu || drawn >= 4 {
+        if !self.options.faults.has(Fault::Share) || !may_share || drawn >= 4 {
             return temper;
         }
         let temper = Temper { shares: true, detached: true, input: 0, priority: 0, ..temper };
@@ -102,9 +102,11 @@ impl World {
     /// The living tasks on the GPU of this one, with itself.
     fn tasks_on_gpu_of(&self, machine: usize, task: TaskId) -> Vec<TaskId> {
         let here = &self.machines[machine];
-        let gpu = |process: &Process| process.lease.gpus.first().map(|(uuid, _)| uuid.clone());
-        let own = here.processes.get(&task).and_then(gpu);
-        here.running().filter(|other| gpu(other) == own).map(|other| other.lease.task).collect()
+        let own = &here.processes[&task].lease.gpus;
+        let has_any = |other: &&Process| {
+            other.lease.gpus.iter().any(|(uuid, _)| own.iter().any(|(own, _)| own == uuid))
+        };
+        here.running().filter(has_any).map(|other| other.lease.task).collect()
     }
 
     /// If the GPU is full, any of its runs may be the one that fails.
@@ -159,7 +161,9 @@ pub(super) fn note_harm(process: &mut Process) -> bool {
         && !process.told_to_stop;
     let errors = if process.on_gpu.has_lacked_memory { "out of memory" } else { "ValueError" };
     let outcome = process.outcome.as_ref().filter(|_| may_be_harmed);
-    let Some(repeated) = outcome.and_then(|it| repeated_alone(it, errors, "")) else { return false };
+    let Some(repeated) = outcome.and_then(|it| repeated_alone(it, errors, "")) else {
+        return false;
+    };
     process.outcome = Some(repeated);
     true
 }

@@ -271,7 +271,8 @@ impl World {
         let packages = temper.software.map(|_| b"uv.lock".to_vec().into());
         let task = TaskSpec { time_limit, contact_limit, packages, ..TaskSpec::default() }
             .with_grace(temper.grace_secs);
-        let invents_sharing = self.sabotage == Some(Sabotage::InventSharing) && need.gpus == 1;
+        let invents_sharing =
+            self.sabotage == Some(Sabotage::InventSharing) && need.takes_whole_gpus();
         let task = if temper.shares || invents_sharing { task.with_measured_share() } else { task };
         let has_holders = detached || temper.lasts;
         let has_task = has_holders

@@ -30,7 +30,8 @@ fn run(id: u64, user: &str, command: u32) -> ResourceRequest {
 impl Bench {
     fn new(gpus: u32) -> Self {
         let gpus = (0..gpus).map(|index| gpu(&index.to_string(), "A100", 80)).collect();
-        let report = Report { memory_bytes: 64 << 30, memory_free_bytes: 60 << 30, ..report(1, gpus) };
+        let report =
+            Report { memory_bytes: 64 << 30, memory_free_bytes: 60 << 30, ..report(1, gpus) };
         let (requests, notes) = Default::default();
         Self { scheduler: TestScheduler::new(vec![report]), requests, notes }
     }
@@ -47,11 +48,12 @@ impl Bench {
         let mut started = Vec::new();
         for grant in grants(&sent) {
             let ResourceRequest { owner, submitter, .. } = self.requests[&grant.job].clone();
-            let mut gpus = self.scheduler.fleet[0].gpus.iter_mut();
-            let gpu = gpus.find(|gpu| gpu.uuid == grant.gpus[0].0).unwrap();
             let lease = LeaseView { job: grant.job, owner, submitter, ..lease() };
-            gpu.other_leases.extend(gpu.lease.replace(lease));
-            gpu.seq = gpu.seq.next();
+            let gpus = self.scheduler.fleet[0].gpus.iter_mut();
+            for gpu in gpus.filter(|gpu| grant.gpus.iter().any(|(uuid, _)| *uuid == gpu.uuid)) {
+                gpu.other_leases.extend(gpu.lease.replace(lease.clone()));
+                gpu.seq = gpu.seq.next();
+            }
             started.push(grant.job.bits());
         }
         if !started.is_empty() {
@@ -71,9 +73,11 @@ impl Bench {
 
     fn measure(&mut self, job: u64, size: RunSize, is_steady: bool, idle_cpus: u32) -> Vec<u64> {
         let gpus = self.scheduler.fleet[0].gpus.iter_mut();
-        let mut leases = gpus.flat_map(|gpu| gpu.lease.iter_mut().chain(&mut gpu.other_leases));
-        let by = leases.find(|lease| lease.job.bits() == job).unwrap().submitter.as_mut().unwrap();
-        by.terms.run.as_mut().unwrap().measured = Some(Measured { size, is_steady, idle_cpus });
+        let leases = gpus.flat_map(|gpu| gpu.lease.iter_mut().chain(&mut gpu.other_leases));
+        for lease in leases.filter(|lease| lease.job.bits() == job) {
+            let run = lease.submitter.as_mut().unwrap().terms.run.as_mut().unwrap();
+            run.measured = Some(Measured { size, is_steady, idle_cpus });
+        }
         self.input(Input::FleetChanged(node(1)))
     }
 
@@ -171,4 +175,14 @@ fn a_user_at_the_limit_fills_the_gpus_that_she_has() {
     assert_eq!(bench.submit((1..9).map(|id| run(id, "ada", 1))), [1]);
     assert_eq!(bench.settle(1, LIGHT), Vec::from_iter(2..7));
     assert!(bench.scheduler.fleet[0].gpus[1].is_free());
+}
+
+#[test]
+fn a_run_with_several_gpus_joins_only_runs_with_as_many() {
+    let pair = |id| ResourceRequest { need: request(id, 2).need, ..run(id, "ada", 2) };
+    let mut bench = Bench::new(3);
+    assert_eq!(bench.submit([pair(1), run(2, "ada", 1), run(3, "ada", 1), pair(4)]), [1, 2]);
+    assert_eq!(bench.settle(1, LIGHT), [4]);
+    let runs = bench.scheduler.fleet[0].gpus.iter().map(|gpu| gpu.leases().count());
+    assert_eq!(runs.collect::<Vec<_>>(), [2, 2, 1]);
 }

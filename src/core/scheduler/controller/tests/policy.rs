@@ -288,7 +288,13 @@ fn a_job_that_runs_into_the_next_reservation_is_told_the_time_that_fits() {
     let day = |number: u64| WallTime(number * 86_400_000);
     for (user, first) in [("ada", 0), ("bob", 1)] {
         let (from, until, gpus) = (day(first), day(first + 1), [GpuUuid("1-0".into())].into());
-        lab.rule(user).bookings.push(Booking { id: user.into(), from, until, gpus, nodes: "n".into() });
+        lab.rule(user).bookings.push(Booking {
+            id: user.into(),
+            from,
+            until,
+            gpus,
+            nodes: "n".into(),
+        });
     }
     lab.rule("*").max_time_secs = Some(3 * 86_400);
     assert!(!lab.starts(minutes(3 * 24 * 60, job(1, "ada", 1))));
