@@ -64,6 +64,7 @@ pub(crate) use self::storage::task_folders::{
 };
 pub(crate) use self::storage::task_outputs::TaskOutputs;
 pub(crate) use self::storage::task_state::{Ending, task_of};
+pub(crate) use self::storage::task_state::{HAD_NEIGHBOUR, SAVED};
 pub(crate) use self::storage::unsaved::{Reading, Unsaved};
 pub(crate) use self::storage::work_folder::WorkFolder;
 pub(crate) use self::storage::written::WrittenFiles;

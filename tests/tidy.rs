@@ -476,7 +476,7 @@ fn nothing_is_left_to_be_done() {
 }
 
 /// The files that may contain unsafe code, and why.
-const UNSAFE: [&str; 12] = [
+const UNSAFE: [&str; 15] = [
     // No crate has a safe function that returns input to a terminal.
     "src/cli/question.rs",
     // Limits of a child are set between `fork` and `exec`.
@@ -488,14 +488,17 @@ const UNSAFE: [&str; 12] = [
     // CUDA and NCCL are loaded at run time, and only a few of their functions are needed.
     "src/gpu/cuda.rs",
     // `nvml-wrapper` has no safe function for these calls.
+    "src/gpu/nvml/limits.rs",
     "src/gpu/nvml/raw.rs",
     // It closes inherited file descriptors, which nothing else in this program owns.
     "src/runtime/os/open_files.rs",
     // `fork` is always unsafe; this process has no other threads.
     "src/runtime/supervisor/server.rs",
     // A library with a C interface.
+    "testnet/fake-nvml/src/allocations.rs",
     "testnet/fake-nvml/src/cuda.rs",
     "testnet/fake-nvml/src/functions.rs",
+    "testnet/fake-nvml/src/limits.rs",
     "testnet/fake-nvml/src/state.rs",
     // This file contains the search terms.
     "tests/tidy.rs",

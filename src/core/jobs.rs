@@ -27,7 +27,6 @@ pub mod stream;
 mod tests;
 
 pub use self::array::ArrayProgress;
-pub(crate) use self::array::family_of;
 pub use self::gang::GangProgress;
 #[cfg(feature = "daemon")]
 pub(crate) use self::gang::task_of_rank;

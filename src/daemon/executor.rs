@@ -23,7 +23,8 @@ pub(super) mod local_tasks;
 pub(super) mod metrics;
 pub(super) mod moving;
 mod owner;
-pub(super) mod sharing;
+pub(super) mod share_limits;
+mod sharing;
 mod stages;
 pub(super) mod starting;
 pub(super) mod team;
@@ -212,7 +213,10 @@ impl Executor {
         // Each element of a batch has the whole time limit, but none starts after `BATCH_TIME`.
         let before = if offer.batch.is_some() { BATCH_TIME } else { Duration::ZERO };
         let least_run = self.launcher.extra.least_run_time.unwrap_or(LEAST_RUN);
-        let run = offer.command.measured_command().map(|it| Run::new(it, offer.restarts));
+        // A home of 0.4.0 may send several elements, of which only the last could be repeated.
+        let is_single = offer.batch.as_ref().is_none_or(|batch| batch.count == 1);
+        let command = offer.command.measured_command().filter(|_| is_single);
+        let run = command.map(|command| Run::new(command, offer.restarts));
         let terms =
             LeaseTerms::new(offer.command.grace_secs(), least_run, offer.restarts).with_run(run);
         let rest = (before + self.launcher.grace_of(terms.grace_secs)).as_secs();
@@ -391,7 +395,6 @@ impl Executor {
                 Order::Stop { now } => {
                     let grace =
                         if now { Duration::ZERO } else { self.launcher.grace_of(task.grace_secs) };
-                    task.sharing.note_cancelled();
                     task.stop(grace).await;
                 }
                 Order::Acknowledge => {

@@ -213,15 +213,16 @@ impl Collection {
     }
 }
 
-/// A training may change the shape of its lines, as when it goes on to fine-tuning. The later series
-/// then continues the earlier one. If the later one may be an evaluation, it gets a name of its own.
+/// A training may change the shape of its lines, as when it goes on to fine-tuning. The later
+/// series then continues the earlier one. If the later one may be an evaluation, it gets a name of
+/// its own.
 fn join_phases(all: Vec<Growing>) -> Vec<Growing> {
     let mut joined: Vec<Growing> = Vec::new();
     for mut later in all {
         let ended = joined.iter_mut().filter(|earlier| earlier.has_ended_before(&later));
         let shape = later.series.shape;
         match ended.max_by_key(|earlier| (earlier.series.shape.counts_like(shape), earlier.count)) {
-            Some(earlier) if later.is_training_after(earlier) => earlier.append(later),
+            Some(earlier) if later.is_training_after(earlier) => earlier.append(&later),
             Some(_) if later.count > 1 => {
                 later.series.name.push_str("#2");
                 joined.push(later);
@@ -295,7 +296,7 @@ impl Growing {
         self.marked.first_not_finite.is_some() || has_epochs || shape.names_position() && counts_on
     }
 
-    fn append(&mut self, later: Self) {
+    fn append(&mut self, later: &Self) {
         self.span.1 = later.span.1;
         later.points().into_iter().for_each(|point| self.push(point));
     }

@@ -13,6 +13,14 @@ use super::exit_status::ExitStatus;
 use super::id::JobId;
 use super::time::Duration;
 
+/// Bits of a batch's id that count the batches of its array.
+pub(crate) const NUMBER_BITS: u32 = 24;
+
+/// What the ids of all batches of an array have in common, from the id of one of them.
+pub(crate) fn family_of(batch: JobId) -> JobId {
+    JobId::from_bits(batch.bits() >> NUMBER_BITS << NUMBER_BITS)
+}
+
 /// Most ended batches of which the record of an array says where they ran.
 pub const PLACES_MAX: usize = 2_000;
 

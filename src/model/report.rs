@@ -368,6 +368,23 @@ impl Gpu {
         self.lease.is_none() && self.health == GpuHealth::Usable && self.processes.is_empty()
     }
 
+    /// Whether the tasks on it may ever have a run of this user as their neighbour. `by` has the
+    /// terms of that run.
+    pub(crate) fn is_open_to_run(&self, by: Submitter, owner: &str) -> bool {
+        let shares = |by: Submitter| by.terms.run.is_some_and(super::sharing::Run::may_share);
+        let is_alike = |lease: &LeaseView| {
+            let Some(other) = lease.submitter else { return false };
+            let is_same_user = other.account_on() == by.account_on() && lease.owner == owner;
+            // Otherwise the run would keep a GPU that its neighbours have to give up.
+            let has_same_terms =
+                other.is_preemptible() == by.is_preemptible() && !other.terms.gives_way;
+            shares(other) && lease.share_bytes.is_none() && is_same_user && has_same_terms
+        };
+        let is_divisible =
+            self.health == GpuHealth::Usable && !self.one_process && !self.uuid.is_slice();
+        shares(by) && is_divisible && self.lease.is_some() && self.leases().all(is_alike)
+    }
+
     /// Its leases. There are several only if tasks share it.
     pub fn leases(&self) -> impl Iterator<Item = &LeaseView> {
         self.lease.iter().chain(&self.other_leases)

@@ -61,7 +61,7 @@ impl ResourceRequest {
         let has_fixed_gpus = need.takes_whole_gpus() && !need.exclusive && need.gpus_most.is_none();
         has_fixed_gpus
             && self.others.is_empty()
-            && self.terms().run.is_some_and(|run| !run.is_repeated)
+            && self.terms().run.is_some_and(super::sharing::Run::may_share)
     }
 
     /// The number of GPUs on all nodes.

@@ -4,10 +4,8 @@
 //! another kind of job nor an earlier version puts anything beside it.
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
-use super::cbor::{encode, is_default};
-use super::task::TaskSpec;
+use super::cbor::is_default;
 
 /// A checksum of a command with its variables and its files. The elements of an array have the
 /// same.
@@ -15,15 +13,6 @@ use super::task::TaskSpec;
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct CommandId(pub u32);
-
-impl CommandId {
-    /// The checksum of what a task runs.
-    pub fn of(task: &TaskSpec) -> Self {
-        let files = task.files.as_ref().map(|files| files.manifest);
-        let hash = Sha256::digest(encode(&(&task.args, &task.env, &task.chdir, files)));
-        Self(hash.first_chunk().map_or(0, |start| u32::from_le_bytes(*start)))
-    }
-}
 
 /// A run whose node measures how much it needs.
 #[derive(
@@ -45,6 +34,11 @@ impl Run {
     /// A run of a job that has run so often before.
     pub const fn new(command: CommandId, restarts: u64) -> Self {
         Self { command, is_repeated: restarts > 0, measured: None }
+    }
+
+    /// Whether it may have neighbours.
+    pub(crate) const fn may_share(self) -> bool {
+        !self.is_repeated
     }
 }
 

@@ -58,6 +58,12 @@ impl Lab {
         self.desk.prints(&format!("{}{script}", self.functions), parts).await;
     }
 
+    async fn restart_server(&mut self) {
+        self.desk.mesh.nodes[0].kill().await.unwrap();
+        self.desk.mesh.nodes[0].start(None).await.unwrap();
+        self.desk.mesh.settle().await.unwrap();
+    }
+
     async fn until(&self, script: &str, wanted: &str) -> String {
         self.desk.until(script, wanted).await
     }
@@ -122,6 +128,49 @@ async fn an_attached_run_is_repeated_too() {
         lab.prints("touch $at/go", &[]).await;
     };
     tokio::join!(lab.prints(second, &told), release);
+    lab.desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn only_a_run_that_has_had_a_neighbour_is_repeated_after_a_restart() {
+    let Some(mut lab) = Lab::new("580.95.05").await else { return };
+    lab.prints("gpu '--share --name alone' 1G @$at/grow 30G", &[]).await;
+    lab.until("gpuvine gpus", "1 run with --share").await;
+    lab.restart_server().await;
+    lab.prints("touch $at/grow; fails gpuvine wait alone", &[]).await;
+    let log = lab.until("gpuvine logs alone", "cuMemAlloc").await;
+    assert!(!log.contains("is repeated"), "{log}");
+
+    let both = "gpu '--share --name early' 1G @$at/go; gpu '--share --name late' 1G @$at/late 30G";
+    lab.prints(both, &[]).await;
+    lab.until("gpuvine gpus", "2 runs with --share").await;
+    lab.prints("touch $at/go; gpuvine wait early", &[]).await;
+    lab.restart_server().await;
+    let script = "touch $at/late; fails gpuvine wait late; gpuvine logs late";
+    lab.prints(script, &["this run is repeated"]).await;
+    lab.desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_run_that_its_node_ends_is_not_repeated() {
+    let Some(lab) = Lab::new("580.95.05").await else { return };
+    lab.prints("gpu '--share --name first' 1G @$at/go", &[]).await;
+    let script = format!("{}gpu --share 1G @$at/go", lab.functions);
+    let job = lab.desk.run(&script).await;
+    lab.until("gpuvine gpus", "2 runs with --share").await;
+    lab.desk.mesh.nodes[0].client().end_tasks(job.trim(), true).await.unwrap();
+    lab.prints(&format!("touch $at/go; fails gpuvine wait {}", job.trim()), &["failed"]).await;
+    lab.desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn input_that_comes_late_is_not_dropped_silently() {
+    let Some(lab) = Lab::new("580.95.05").await else { return };
+    let script =
+        "{ until [ -e $at/allocations/begun ]; do sleep 0.1; done; echo 1; touch $at/go; } |
+        fails gpuvine run --share sh -c \"touch $at/allocations/begun; \
+            python3 run.py $cuda @$at/go\"";
+    lab.prints(script, &["the job has not got its input"]).await;
     lab.desk.mesh.stop().await.unwrap();
 }
 

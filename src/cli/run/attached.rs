@@ -3,7 +3,7 @@
 use tokio::time::timeout;
 
 use super::detached::Followers;
-use super::lasting::{Lasting, refuse_input};
+use super::lasting::{Lasting, UnwantedInput};
 use super::output_files::OutputFiles;
 use super::session::Session;
 use crate::api::client::{Client, HandOver};
@@ -99,7 +99,7 @@ impl Attached {
             Some(scope) => scope == Scope::Named,
             None => !quiet && (files.is_some() || submit.nodes.is_some()),
         };
-        refuse_input(&submit).await?;
+        let input = UnwantedInput::watch(&submit).await?;
         let tells_written = !quiet && !asks_node && scope.is_none();
         submit.add_options(&TaskOptions { tells_written, ..TaskOptions::default() });
         let followers =
@@ -155,7 +155,7 @@ impl Attached {
         if let Some(revision) = revision {
             let _ = timeout(revision::KEPT_WITHIN, revision).await;
         }
-        exit
+        exit.and_then(|exit| input.check().map(|()| exit))
     }
 }
 

@@ -213,16 +213,33 @@ impl Drop for LineEnd {
     }
 }
 
-/// Refuses input for a job that may start again, because that job would silently get none.
-pub(super) async fn refuse_input(submit: &Submit) -> Result<(), Failure> {
-    if !submit.may_restart() || io::stdin().is_terminal() {
-        return Ok(());
-    }
-    match timeout(INPUT_COMES_WITHIN, stdin().recv()).await {
-        Ok(Some(_)) => {
-            Err(Failure::usage("a job that may start again cannot read its input twice")
-                .hint("put the input into a file of the project, or add `</dev/null`"))
+/// Watches the input of a job that may start again, because that job would silently get none.
+pub(super) struct UnwantedInput(Option<mpsc::Receiver<Bytes>>);
+
+impl UnwantedInput {
+    /// Fails if input comes at once.
+    pub(super) async fn watch(submit: &Submit) -> Result<Self, Failure> {
+        if !submit.may_restart() || io::stdin().is_terminal() {
+            return Ok(Self(None));
         }
-        _ => Ok(()),
+        let mut input = stdin();
+        match timeout(INPUT_COMES_WITHIN, input.recv()).await {
+            Ok(Some(_)) => {
+                Err(Self::refusal("a job that may start again cannot read its input twice"))
+            }
+            _ => Ok(Self(Some(input))),
+        }
+    }
+
+    /// Fails if input has come since.
+    pub(super) fn check(self) -> Result<(), Failure> {
+        match self.0.is_some_and(|input| !input.is_empty()) {
+            true => Err(Self::refusal("the job has not got its input, because it may start again")),
+            false => Ok(()),
+        }
+    }
+
+    fn refusal(why: &str) -> Failure {
+        Failure::usage(why).hint("put the input into a file of the project, or add `</dev/null`")
     }
 }

@@ -55,9 +55,6 @@ impl Job {
             .map(|words| words.iter().map(|word| encode(word.as_bytes())).collect());
         // Like srun: useful if the nodes share a file system.
         let directory = args.chdir.as_ref().map(std::path::absolute).transpose()?;
-        let may_restart = args.retries.is_some_and(|retries| retries > 0)
-            || args.restart_on.is_some()
-            || args.share && gpus.memory_bytes.is_none();
         let mut submit = Submit {
             name: name.unwrap_or_default(),
             gpus: gpus.count,
@@ -78,8 +75,7 @@ impl Job {
             typed: if is_replaced { typed } else { Vec::new() },
             env,
             chdir: directory.map(|directory| encode(directory.as_os_str().as_bytes())),
-            // A second attempt could not read the input again.
-            stdin: !args.detach && !may_restart,
+            stdin: !args.detach,
             terminal: args.tty,
             detached: args.detach,
             key: args.detach.then(rand::random),
@@ -97,6 +93,8 @@ impl Job {
             details,
             ..Submit::default()
         };
+        // A second attempt could not read the input again.
+        submit.stdin &= !submit.may_restart();
         submit.add_options(&options);
         Ok(submit)
     }

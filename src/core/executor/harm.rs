@@ -8,6 +8,10 @@ use crate::model::task::Outcome;
 /// Libraries report a lack of GPU memory in many ways, but with one of these words.
 const SIGNS: [&str; 10] =
     ["alloc", "cublas", "cuda", "cudnn", "exhausted", "gpu", "hiperror", "memory", "miopen", "oom"];
+/// The words count only within so many bytes of the end of the errors.
+const LAST_ERROR_BYTES: usize = 4_096;
+/// These are clear anywhere in either output, without spaces and underscores.
+const CLEAR_SIGNS: [&str; 3] = ["allocfailed", "outofmemory", "resourceexhausted"];
 /// SIGABRT, SIGBUS, SIGKILL and SIGSEGV. They end a program that does not expect to lack memory.
 const FATAL_SIGNALS: [i32; 4] = [6, 7, 9, 11];
 /// Shells add this to the number of the signal that has ended their child.
@@ -24,7 +28,7 @@ pub fn repeated_alone(outcome: &Outcome, errors: &str, output: &str) -> Option<O
             Some(Outcome::Batch { ended })
         }
         // Its node has named another cause.
-        Outcome::Failed { time_limit_secs: None, out_of_memory: false, .. } => None,
+        Outcome::Failed { out_of_memory: false, .. } => None,
         _ => is_harmed(outcome.into())
             .then(|| Outcome::gave_way("it failed beside other runs on its GPU".into())),
     }
@@ -32,20 +36,28 @@ pub fn repeated_alone(outcome: &Outcome, errors: &str, output: &str) -> Option<O
 
 fn may_be_harm(status: ExitStatus, errors: &str, output: &str) -> bool {
     match status {
-        ExitStatus::SUCCESS | ExitStatus::Lost | ExitStatus::Requeued => false,
-        // Its neighbours have slowed it down.
-        ExitStatus::TimeLimit => true,
+        // Many runs are meant to reach their time limit, and a repetition would double that limit.
+        ExitStatus::SUCCESS | ExitStatus::Lost | ExitStatus::Requeued | ExitStatus::TimeLimit => {
+            false
+        }
         ExitStatus::Signal(signal) => FATAL_SIGNALS.contains(&signal),
         ExitStatus::Code(code @ SIGNAL_CODES..=192) => {
             FATAL_SIGNALS.contains(&(code - SIGNAL_CODES))
         }
         ExitStatus::Code(_) => {
-            !names_other_cause(errors) || output.to_lowercase().contains("out of memory")
+            !names_other_cause(errors) || has_clear_sign(errors) || has_clear_sign(output)
         }
     }
 }
 
+fn has_clear_sign(text: &str) -> bool {
+    let text = text.to_lowercase().replace([' ', '_'], "");
+    CLEAR_SIGNS.iter().any(|sign| text.contains(sign))
+}
+
 fn names_other_cause(errors: &str) -> bool {
+    let start = errors.floor_char_boundary(errors.len().saturating_sub(LAST_ERROR_BYTES));
+    let errors = &errors[start..];
     let own_lines = errors.lines().filter(|line| !line.starts_with("gpuvine: "));
     // The paths of a job have this name, which contains one of the signs.
     let text = own_lines.collect::<Vec<_>>().join(" ").to_lowercase().replace("gpuvine", "");
@@ -74,7 +86,8 @@ mod tests {
         }
         assert!(is_repeated(1, "a warning", "error: Out of memory"));
         assert!(is_repeated(139, "Segmentation fault", ""));
-        assert!(repeated_alone(&Outcome::time_limit_reached(60), "step 9", "").is_some());
+        assert!(is_repeated(1, "a warning", "cuMemAlloc: CUDA_ERROR_OUT_OF_MEMORY"));
+        assert!(is_repeated(1, &format!("CUDA out of memory{}", "\nrank 0 ended".repeat(999)), ""));
     }
 
     #[test]
@@ -83,6 +96,7 @@ mod tests {
         assert!(!is_repeated(1, traceback, "allocated 2 GiB"));
         assert!(!is_repeated(0, "CUDA out of memory, trying a smaller batch", ""));
         assert!(!is_repeated(143, "", ""));
+        assert_eq!(repeated_alone(&Outcome::time_limit_reached(60), "", ""), None);
         assert_eq!(repeated_alone(&Outcome::Signaled { signal: 15 }, "", ""), None);
         assert_eq!(repeated_alone(&Outcome::gpu_lost("it has fallen off".into()), "", ""), None);
     }

@@ -26,6 +26,7 @@ mod lease;
 mod machine;
 mod measuring;
 mod record;
+mod run_meter;
 mod shares;
 mod slots;
 mod terms;

@@ -15,8 +15,8 @@ use self::batch::BatchRecord;
 use self::tally::Tally;
 use super::giving_way::Resumed;
 use super::{JobRecord, Rejection};
-use crate::model::array::PLACES_MAX;
 use crate::model::array::Tries;
+use crate::model::array::{NUMBER_BITS, PLACES_MAX};
 use crate::model::cbor::is_default;
 use crate::model::exit_status::ExitStatus;
 use crate::model::id::{Attempt, JobId, NodeId, OrderKey};
@@ -30,9 +30,6 @@ const RUNS_MAX: usize = 2_000;
 /// About how many elements can be in batches or wait to run again, if they may start again. The
 /// record needs an entry for each that has failed. To stay within this limit, batches get smaller.
 const RETRIED_MAX: u32 = 2_000;
-
-/// Bits of a batch's id that count the batches of its array.
-const NUMBER_BITS: u32 = 24;
 
 /// Most separate runs of failed or cancelled elements that the record names. Further ones are only
 /// counted.
@@ -329,11 +326,6 @@ pub(super) fn family(array: JobId) -> JobId {
     let hash = Sha256::digest(array.bits().to_le_bytes());
     let hash = hash.first_chunk().map_or(0, |bits| u64::from_le_bytes(*bits));
     JobId::from_bits(hash << NUMBER_BITS)
-}
-
-/// The same, from the id of one of the batches.
-pub(crate) fn family_of(batch: JobId) -> JobId {
-    JobId::from_bits(batch.bits() >> NUMBER_BITS << NUMBER_BITS)
 }
 
 impl JobRecord {

@@ -23,11 +23,11 @@ mod current;
 mod eligible_nodes;
 mod fleet;
 mod gpus_left;
+mod jobs_ahead;
 mod joining;
 mod machines;
 mod notes;
 mod overdue;
-mod places;
 #[cfg(feature = "daemon")]
 pub(crate) mod prediction;
 mod preemption;

@@ -9,8 +9,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::model::mandate::Submitter;
-use crate::model::report::{Gpu, GpuHealth, LeaseView, Report, SHARES_MAX};
+use crate::model::report::{Gpu, LeaseView, Report, SHARES_MAX};
 use crate::model::sharing::{Measured, RunSize};
 
 /// The highest utilization of a GPU that its runs may have together, in percent. Programs take
@@ -60,22 +59,6 @@ impl fmt::Display for NoJoin {
     }
 }
 
-/// Whether the tasks on a GPU may ever have a run of this user as their neighbour. `by` has the
-/// terms of that run.
-pub(crate) fn is_open_to(gpu: &Gpu, by: Submitter, owner: &str) -> bool {
-    let shares = |by: Submitter| by.terms.run.is_some_and(|run| !run.is_repeated);
-    let is_alike = |lease: &LeaseView| {
-        let Some(other) = lease.submitter else { return false };
-        let is_same_user = other.account_on() == by.account_on() && lease.owner == owner;
-        // Otherwise the run would keep a GPU that its neighbours have to give up.
-        let has_same_terms =
-            other.is_preemptible() == by.is_preemptible() && !other.terms.gives_way;
-        shares(other) && lease.share_bytes.is_none() && is_same_user && has_same_terms
-    };
-    let is_divisible = gpu.health == GpuHealth::Usable && !gpu.one_process && !gpu.uuid.is_slice();
-    shares(by) && is_divisible && gpu.lease.is_some() && gpu.leases().all(is_alike)
-}
-
 /// The GPUs of a node that have measured runs. Those with the same runs are one place.
 pub(crate) fn places(report: &Report) -> Vec<Vec<&Gpu>> {
     let mut places = BTreeMap::<_, Vec<&Gpu>>::new();
@@ -89,7 +72,7 @@ pub(crate) fn places(report: &Report) -> Vec<Vec<&Gpu>> {
     places
 }
 
-/// What keeps one more run from a [place](places) that [is open](is_open_to) to it.
+/// What keeps one more run from a [place](places) that [is open](Gpu::is_open_to_run) to it.
 ///
 /// `newcomer` is the size of the earlier runs of its command, and `known` gives the same for a
 /// lease. A run of an unknown command counts like the largest of its neighbours.

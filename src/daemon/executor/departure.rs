@@ -86,7 +86,7 @@ pub(super) async fn unless_signalled(
 
     if outcome.exit_code() == 0 {
         // Without the mark, the next attempt begins with older files.
-        let _ = files.mark_saved(local.task).await;
+        let _ = files.mark(local.task, crate::runtime::SAVED).await;
     }
     Outcome::shut_down(LEAVES, local.grace_secs.is_some())
 }

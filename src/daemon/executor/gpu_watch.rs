@@ -132,7 +132,7 @@ impl Launcher {
         }
         if outcome.exit_code() == 0 && local.ended_because.get().is_some_and(Outcome::is_lost) {
             // An earlier supervisor does not know of the shutdown that has ended its task.
-            let _ = self.files.mark_saved(local.task).await;
+            let _ = self.files.mark(local.task, crate::runtime::SAVED).await;
         }
         self.repeat_if_harmed(local, local.explain(outcome)).await
     }

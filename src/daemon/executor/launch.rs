@@ -10,6 +10,7 @@ mod orphans;
 mod preflight;
 mod recovery;
 pub(crate) mod services;
+pub(crate) mod sharing;
 mod spec;
 mod unfit;
 
@@ -32,7 +33,8 @@ use super::gate::Gate;
 use super::lending::Lender;
 use super::local_tasks::{LocalTask, Table};
 use super::owner::user_of;
-use super::sharing::{ShareLimits, Sharing};
+use super::share_limits::ShareLimits;
+use super::sharing::Sharing;
 use super::starting::Starting;
 use super::team::{self, Ports, Reached};
 use crate::config::Extra;

@@ -170,6 +170,7 @@ impl LocalTask {
 
     /// Ends the task, if it has not ended.
     pub(crate) async fn stop(&self, grace: Duration) {
+        self.sharing.note_stopped();
         if let Some(gate) = &self.gate {
             gate.cut();
         }

@@ -11,7 +11,7 @@ use crate::daemon::executor::disk_watch::DiskGuard;
 use crate::daemon::executor::launch::{DIRECTORY_THREADS, Launcher, TaskKeys};
 use crate::daemon::executor::lending::Lender;
 use crate::daemon::executor::local_tasks::Table;
-use crate::daemon::executor::sharing::ShareLimits;
+use crate::daemon::executor::share_limits::ShareLimits;
 use crate::daemon::executor::writeback;
 use crate::daemon::files::{Files, report_data};
 use crate::daemon::host::accounts::Accounts;

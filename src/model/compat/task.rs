@@ -7,6 +7,7 @@ use data_encoding::BASE64;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use sha2::{Digest as _, Sha256};
 
 use super::variables::{
     CALLS, DATA_PATHS, LATER, PLAN, PREEMPTIBLE, PROJECT_DIR, REFRESH, RESULTS, SERVES,
@@ -303,7 +304,10 @@ impl TaskSpec {
     #[doc(hidden)]
     #[must_use]
     pub fn with_measured_share(mut self) -> Self {
-        let measured_command = Some(CommandId::of(&self));
+        let files = self.files.as_ref().map(|files| files.manifest);
+        let hash = Sha256::digest(cbor::encode(&(&self.args, &self.env, &self.chdir, files)));
+        let measured_command =
+            hash.first_chunk().map(|start| CommandId(u32::from_le_bytes(*start)));
         self.add_options(&TaskOptions { measured_command, ..TaskOptions::default() });
         self
     }

@@ -108,7 +108,7 @@ impl SupervisorPool {
     }
 
     /// Forks a new supervisor, and waits until it is in its control group.
-    pub(crate) async fn fork_named(&self) -> io::Result<NewSupervisor> {
+    pub(crate) async fn fork_with_pid(&self) -> io::Result<NewSupervisor> {
         let (mut stream, mut received) = (self.fork()?, Vec::new());
         stream.write_all(&frame(&ToSupervisor::Identify)).await?;
         loop {

@@ -94,9 +94,8 @@ impl ControlGroups {
         Ok(Group { name: supervisor.to_string(), parents, killed: Cell::new(0) })
     }
 
-    /// Puts a supervisor into its group of version 2, whose GPU memory the driver can limit, and
-    /// returns that group. Without a supervisor, the group stays empty.
-    pub(crate) fn for_gpu_limit(&self, supervisor: Option<u32>) -> io::Result<PathBuf> {
+    /// Creates the group of version 2 for a supervisor. The driver can limit its GPU memory.
+    pub(crate) fn for_gpu_limit(&self, supervisor: u32) -> io::Result<PathBuf> {
         let parent = self.0.iter().find(|parent| !parent.is_v1);
         let parent = parent.ok_or_else(|| io::Error::other("the node has no cgroup v2"))?;
         let above = parent.folder.parent().into_iter();
@@ -104,11 +103,8 @@ impl ControlGroups {
             // The driver uses the kernel's controller for device memory, if there is one.
             let _ = fs::write(group.join("cgroup.subtree_control"), "+dmem");
         }
-        // The id of this process names no supervisor's group.
-        let pid = supervisor.unwrap_or_else(std::process::id).to_string();
-        let group = parent.folder.join(&pid);
+        let group = parent.folder.join(supervisor.to_string());
         fs::create_dir_all(&group)?;
-        supervisor.map(|_| fs::write(group.join("cgroup.procs"), pid)).transpose()?;
         Ok(group)
     }
 

@@ -129,9 +129,10 @@ impl<'a> Move<'a> {
                 Ok(true) => self.move_one(&mut walk, &visited, target),
                 other => other.map(drop),
             };
-            result = result.and(moved.map_err(|error| {
+            let moved = moved.map_err(|error| {
                 io::Error::other(format!("{}: {error}", printable_bytes(&visited.path)))
-            }));
+            });
+            result = result.and(moved);
         }
 
         for folder in self.new_folders.iter().rev() {
@@ -142,7 +143,8 @@ impl<'a> Move<'a> {
             }
         }
         for (link, old_target) in &self.links {
-            result = result.and(self.mend_link(link, old_target));
+            let mended = self.mend_link(link, old_target);
+            result = result.and(mended);
         }
         result
     }

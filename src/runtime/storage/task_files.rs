@@ -180,10 +180,15 @@ impl TaskFiles {
         self.disk.run(move || save(&at, &home)).await
     }
 
-    /// Records what [`SAVED`](super::task_state::SAVED) says.
-    pub(crate) async fn mark_saved(&self, task: TaskId) -> io::Result<()> {
-        let mark = self.folder(task).join(super::task_state::SAVED);
+    /// Creates an empty file in the folder of a task. Its name says something about the task.
+    pub(crate) async fn mark(&self, task: TaskId, name: &str) -> io::Result<()> {
+        let mark = self.folder(task).join(name);
         self.disk.run(move || std::fs::File::create_new(mark).map(drop)).await
+    }
+
+    pub(crate) async fn has_mark(&self, task: TaskId, name: &str) -> bool {
+        let mark = self.folder(task).join(name);
+        in_time(self.disk.run(move || Ok(mark.exists()))).await.unwrap_or(false)
     }
 
     /// Set if a task has found that its job can never work on this node.

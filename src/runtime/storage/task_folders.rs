@@ -17,7 +17,8 @@ use rustix::path::Arg;
 use rustix::process::geteuid;
 
 use super::task_state::{
-    ABOUT, BEGUN, MOVED, OUTCOME, RESERVE, SOCKET, SPARE, UNFIT, make_dir, open_read, task_of,
+    ABOUT, BEGUN, HAD_NEIGHBOUR, MOVED, OUTCOME, RESERVE, SOCKET, SPARE, UNFIT, make_dir,
+    open_read, task_of,
 };
 use crate::best_effort;
 use crate::model::stream::{Offsets, Output};
@@ -50,8 +51,20 @@ pub(crate) const START: &str = "start";
 pub(super) const GIVEN: &str = "given";
 
 /// What this program creates in the folder of a task, besides the files of its outputs.
-const OURS: [&str; 11] =
-    [ABOUT, BEGUN, GIVEN, MOVED, OUTCOME, RESERVE, SOCKET, SPARE, START, UNFIT, WORK];
+const OURS: [&str; 12] = [
+    ABOUT,
+    BEGUN,
+    GIVEN,
+    HAD_NEIGHBOUR,
+    MOVED,
+    OUTCOME,
+    RESERVE,
+    SOCKET,
+    SPARE,
+    START,
+    UNFIT,
+    WORK,
+];
 
 /// The tasks that have a folder in this one.
 pub(crate) fn tasks(root: &Path) -> Vec<TaskId> {

@@ -13,6 +13,7 @@
 //! | `outcome` | supervisor, at the end | how the task ended, and how much output there was |
 //! | `unfit` | supervisor, at the end | the job cannot work here, and what holds for others |
 //! | `moved` | daemon | nothing; the folder is a copy from a temporary node (`moving.rs`) |
+//! | `had-neighbour` | daemon | nothing; another run has been on the task's GPU |
 //! | `stdout.unused` and so on | daemon, ahead of time | nothing; renamed at the start |
 //! | `copies` and others | both | what the task was given and has changed (`change_records.rs`) |
 //! | `start` | daemon, before the start | where it starts in them |
@@ -66,6 +67,9 @@ pub(crate) const RESERVE: &str = "outcome.new";
 
 /// Exists if the task has ended by itself at a shutdown. It is lost, but its files are whole.
 pub(crate) const SAVED: &str = "saved";
+
+/// Exists if the task has `--share` without a size, and another run has been on its GPU.
+pub(crate) const HAD_NEIGHBOUR: &str = "had-neighbour";
 
 /// Exists if the command has not begun, and never would on this node.
 pub(crate) const UNFIT: &str = "unfit";

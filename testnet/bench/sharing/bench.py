@@ -35,20 +35,25 @@ class Node:
     def __init__(self, program: Path, folder: Path) -> None:
         self.program, self.folder = program, folder
 
-    def call(self, *words: str) -> str:
+    def start(self, *words: str) -> subprocess.Popen[str]:
         variables = {"HOME": str(self.folder), "PATH": "/usr/local/bin:/usr/bin:/bin"}
-        done = subprocess.run(
-            [str(self.program), *words],
-            env=variables | {"GPUVINE_DIR": str(self.folder / "state")},
-            cwd=self.folder / "project",
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        if done.returncode != 0:
-            raise SystemExit(f"{words} has failed: {done.stdout}{done.stderr}")
-        return done.stdout
+        with (self.folder / "errors").open("a") as errors:
+            return subprocess.Popen(
+                [str(self.program), *words],
+                env=variables | {"GPUVINE_DIR": str(self.folder / "state")},
+                cwd=self.folder / "project",
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=errors,
+                text=True,
+            )
+
+    def call(self, *words: str) -> str:
+        command = self.start(*words)
+        printed, _ = command.communicate()
+        if command.returncode != 0:
+            raise SystemExit(f"{words} has failed: {printed}{(self.folder / 'errors').read_text()}")
+        return printed
 
 
 @contextmanager
@@ -67,11 +72,15 @@ def started(program: Path, library: Path) -> Iterator[Node]:
         (folder / "state/config.toml").write_text(f'nvml_library = "{folder}/driver/nvml.so"\n')
         shutil.copy(Path(__file__).with_name("run.py"), folder / "project")
         node = Node(program, folder)
-        node.call("start", "--new", "--no-mdns", "--listen", "/ip4/127.0.0.1/udp/0/quic-v1")
+        node.call("init")
+        daemon = node.start("up", "--no-mdns", "--listen", "/ip4/127.0.0.1/udp/0/quic-v1")
         try:
+            while daemon.poll() is None and node.start("gpus").wait() != 0:
+                time.sleep(0.2)
             yield node
         finally:
-            node.call("stop")
+            daemon.terminate()
+            daemon.wait()
 
 
 def sweep(program: Path, library: Path, name: str, options: list[str]) -> tuple[float, str]:

@@ -2,20 +2,18 @@
 //!
 //! Both are files in the folder `allocations` beside the library. Without that folder, memory never
 //! runs out. A process locks its file, so the kernel says whether it lives, and which id it has.
-#![expect(unsafe_code, reason = "functions with a C interface")]
+#![expect(unsafe_code, reason = "the standard library has neither these locks nor `dladdr`")]
 
-use std::ffi::{CStr, c_char};
+use std::ffi::{CStr, OsStr, c_void};
 use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
-use std::{env, io, mem};
+use std::{env, io, mem, ptr};
 
-use nvml_wrapper_sys::bindings::{nvmlDevice_t, nvmlReturn_t};
-
-use crate::functions::{answer, answer_about, handle, library};
-use crate::scenario::{Gpu, Process, code};
+use crate::scenario::{Gpu, Process};
 
 pub(super) const FOLDER: &str = "allocations";
 /// The variable with the utilization, in percent, that a process causes while it has memory.
@@ -24,12 +22,31 @@ const LOAD: &str = "FAKE_CUDA_LOAD";
 /// The file of this process, with its name and the MiB that it has taken.
 static OWN: Mutex<Option<(File, String, u64)>> = Mutex::new(None);
 
-fn folder() -> Option<PathBuf> {
+/// Where this library was loaded from.
+pub(super) fn library() -> Option<PathBuf> {
+    let mut info = libc::Dl_info {
+        dli_fname: ptr::null(),
+        dli_fbase: ptr::null_mut(),
+        dli_sname: ptr::null(),
+        dli_saddr: ptr::null_mut(),
+    };
+    let inside: fn() -> Option<PathBuf> = library;
+    // SAFETY: `info` is writable, and the name that it gets lives as long as the library.
+    let name = unsafe {
+        if libc::dladdr(inside as *const c_void, &raw mut info) == 0 || info.dli_fname.is_null() {
+            return None;
+        }
+        CStr::from_ptr(info.dli_fname)
+    };
+    Some(Path::new(OsStr::from_bytes(name.to_bytes())).to_path_buf())
+}
+
+pub(super) fn folder() -> Option<PathBuf> {
     Some(library()?.with_file_name(FOLDER)).filter(|folder| folder.is_dir())
 }
 
-/// Makes a call of `fcntl` about a lock on a whole file. Returns the id of the lock's holder, if the
-/// call asks for that and there is one.
+/// Makes a call of `fcntl` about a lock on a whole file. Returns the id of the lock's holder, if
+/// the call asks for that and there is one.
 fn lock(file: &File, command: i32) -> Option<u32> {
     // SAFETY: the structure has only numbers, which may be 0, and it outlives the call.
     let lock = unsafe {
@@ -99,7 +116,7 @@ fn new_file(folder: &Path, gpu: &Gpu) -> io::Result<(File, String, u64)> {
     Ok((file, name, 0))
 }
 
-fn limit_file(folder: &Path, gpu: &Gpu, group: &str) -> Option<PathBuf> {
+pub(super) fn limit_file(folder: &Path, gpu: &Gpu, group: &str) -> Option<PathBuf> {
     let group = Path::new(group).file_name()?.display();
     Some(folder.join(format!("limit {} {group}", gpu.uuid)))
 }
@@ -108,51 +125,4 @@ fn own_limit(folder: &Path, gpu: &Gpu) -> Option<u64> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
     let group = groups.lines().find_map(|line| line.strip_prefix("0::"))?;
     fs::read_to_string(limit_file(folder, gpu, group)?).ok()?.parse().ok()
-}
-
-/// `nvmlSetMemoryLimits_v1_t`
-#[repr(C)]
-struct MemoryLimits {
-    group: *const c_char,
-    soft_bytes: u64,
-    hard_bytes: u64,
-}
-
-#[unsafe(no_mangle)]
-extern "C" fn nvmlDeviceSetMemoryLimits_v1(
-    device: nvmlDevice_t,
-    limits: &MemoryLimits,
-) -> nvmlReturn_t {
-    answer_about("nvmlDeviceSetMemoryLimits_v1", device, |gpu| {
-        // SAFETY: callers of NVML pass a text that ends with 0. `geteuid` cannot fail.
-        let (group, user) = unsafe { (CStr::from_ptr(limits.group), libc::geteuid()) };
-        let group = group.to_str().map_err(|_| code::INVALID_ARGUMENT)?;
-        if user != 0 {
-            return Err(code::NO_PERMISSION);
-        }
-        let is_v2 = Path::new(group).join("cgroup.controllers").exists();
-        if !is_v2 || limits.soft_bytes > limits.hard_bytes {
-            return Err(code::INVALID_ARGUMENT);
-        }
-        let file =
-            folder().and_then(|it| limit_file(&it, gpu, group)).ok_or(code::NOT_SUPPORTED)?;
-        let written = fs::write(&file, limits.hard_bytes.to_string());
-        let shown =
-            written.and_then(|()| fs::set_permissions(file, fs::Permissions::from_mode(0o644)));
-        shown.map_err(|_| code::UNKNOWN)
-    })
-}
-
-#[unsafe(no_mangle)]
-extern "C" fn nvmlDeviceGetHandleByUUID(
-    uuid: *const c_char,
-    device: &mut nvmlDevice_t,
-) -> nvmlReturn_t {
-    answer("nvmlDeviceGetHandleByUUID", |scenario| {
-        // SAFETY: callers of NVML pass a text that ends with 0.
-        let uuid = unsafe { CStr::from_ptr(uuid) }.to_string_lossy();
-        let index = scenario.gpus.iter().position(|gpu| gpu.uuid == uuid);
-        *device = handle(index.ok_or(code::NOT_FOUND)?, 0);
-        Ok(())
-    })
 }

@@ -5,10 +5,8 @@
 #![expect(unsafe_code, reason = "functions with a C interface")]
 
 use std::collections::BTreeMap;
-use std::ffi::{CStr, OsStr, c_char, c_int, c_uint, c_void};
-use std::os::unix::ffi::OsStrExt as _;
+use std::ffi::{c_char, c_int, c_uint};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::{fs, ptr, slice};
 
@@ -23,7 +21,7 @@ use nvml_wrapper_sys::bindings::{
     nvmlProcessInfo_t, nvmlReturn_t, nvmlTemperatureSensors_t, nvmlUtilization_t,
 };
 
-use super::allocations::with_users;
+use super::allocations::{library, with_users};
 use super::installed::scenario_of;
 use super::scenario::{Errors, Gpu, Scenario, code};
 
@@ -41,25 +39,6 @@ pub(super) fn has_failed_at_start(index: c_uint) -> bool {
 static DELIVERED: Mutex<BTreeMap<usize, usize>> = Mutex::new(BTreeMap::new());
 
 pub(super) type Answer = Result<(), nvmlReturn_t>;
-
-/// Where this library was loaded from.
-pub(super) fn library() -> Option<PathBuf> {
-    let mut info = libc::Dl_info {
-        dli_fname: ptr::null(),
-        dli_fbase: ptr::null_mut(),
-        dli_sname: ptr::null(),
-        dli_saddr: ptr::null_mut(),
-    };
-    let inside: fn() -> Option<PathBuf> = library;
-    // SAFETY: `info` is writable, and the name that it gets lives as long as the library.
-    let name = unsafe {
-        if libc::dladdr(inside as *const c_void, &raw mut info) == 0 || info.dli_fname.is_null() {
-            return None;
-        }
-        CStr::from_ptr(info.dli_fname)
-    };
-    Some(Path::new(OsStr::from_bytes(name.to_bytes())).to_path_buf())
-}
 
 fn scenario() -> Result<Scenario, nvmlReturn_t> {
     let path = library().ok_or(code::UNKNOWN)?;

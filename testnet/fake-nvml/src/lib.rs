@@ -9,6 +9,7 @@ mod cuda;
 mod functions;
 mod indices;
 mod installed;
+mod limits;
 mod scenario;
 mod state;
 

@@ -12,7 +12,8 @@ use nvml_wrapper_sys::bindings::{
     nvmlValueType_enum_NVML_VALUE_TYPE_UNSIGNED_INT as UNSIGNED_INT,
 };
 
-use super::functions::{FAILED, answer, answer_about, library};
+use super::allocations::library;
+use super::functions::{FAILED, answer, answer_about};
 use super::installed::CLIENT;
 use super::scenario::code;
 

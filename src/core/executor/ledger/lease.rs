@@ -1,7 +1,7 @@
 //! One lease, and how reports show it.
 
 use super::LeaseRecord;
-use super::measuring::RunMeter;
+use super::run_meter::RunMeter;
 use crate::model::id::GpuUuid;
 use crate::model::report::{LeaseState, LeaseView};
 

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use super::{Effect, Ledger, Offer};
-use crate::core::scheduler::sharing;
 use crate::model::grant::Refusal;
 use crate::model::id::{GpuUuid, LeaseSeq};
 use crate::model::outbox::Outbox;
@@ -26,7 +25,7 @@ impl Ledger {
         let slot = self.slots.get(gpu).ok_or_else(unknown)?;
         let shown = self.show(slot);
         let share = offer.grant.value().share_bytes;
-        let joins = |by| sharing::is_open_to(&shown, by, &offer.owner);
+        let joins = |by| shown.is_open_to_run(by, &offer.owner);
         let is_open = match share {
             Some(_) => shown.leases().all(|lease| lease.share_bytes.is_some()),
             None => {

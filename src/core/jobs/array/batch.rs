@@ -119,8 +119,8 @@ impl JobRecord {
             let counted =
                 Tries { failed: batch.tries.failed.saturating_sub(interruptions), ..batch.tries };
             let may_start = !is_cancelled && !is_over && !lacks_results;
-            let is_free = self.spec.is_preemptible() || self.spec.measures_share();
-            let gave_way = status == ExitStatus::Requeued && is_free;
+            let costs_no_retry = self.spec.is_preemptible() || self.spec.measures_share();
+            let gave_way = status == ExitStatus::Requeued && costs_no_retry;
             // That counts even if it is cancelled, as a replica is once its gate has closed.
             has_given_way |= gave_way;
             if may_start && gave_way {

@@ -2,8 +2,9 @@
 //! this node never acts for them.
 
 use super::{Effect, Entry, Jobs};
-use crate::core::jobs::array::{family, family_of};
+use crate::core::jobs::array::family;
 use crate::core::jobs::{JobRecord, JobState};
+use crate::model::array::family_of;
 use crate::model::id::{JobId, NodeId};
 use crate::model::outbox::Outbox;
 use crate::model::task::Outcome;

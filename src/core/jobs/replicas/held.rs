@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{HOLDERS, RECORD_MAX, record};
-use crate::core::jobs::array::{family, family_of};
+use crate::core::jobs::array::family;
 use crate::core::jobs::register::Register;
+use crate::model::array::family_of;
 use crate::model::data::DATA_MAX;
 use crate::model::id::{JobId, NodeId};
 use crate::model::replica::{Message, Replica};

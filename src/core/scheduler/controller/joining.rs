@@ -4,7 +4,8 @@
 //! A GPU that is refilled all the time never becomes free. So a run passes a waiting request that
 //! wants that GPU only while the GPU has a run that got it in its own turn.
 //!
-//! Always true: sharing delays a request that is ahead in the queue by one run at most.
+//! Always true: sharing delays a request that is ahead in the queue, and lacks only those GPUs, by
+//! one run at most. A larger request gets a reservation, as it does beside any small jobs.
 
 use super::gpus_left::{Applicant, GpusLeft};
 use super::wait_reasons::Wait;
@@ -60,6 +61,14 @@ impl<'a> SharedGpus<'a> {
         }
     }
 
+    /// Takes note of a request that waits because of a limit. `counts` says whether a run counts
+    /// towards that limit.
+    pub(super) fn note_limited(&mut self, counts: impl Fn(&LeaseView) -> bool) {
+        for place in &mut self.places {
+            place.is_wanted |= place.gpus[0].leases().any(&counts);
+        }
+    }
+
     /// Gives a request the open place with the fewest runs.
     ///
     /// # Errors
@@ -78,7 +87,7 @@ impl<'a> SharedGpus<'a> {
         let newcomer = sizes.of(by, &request.owner);
         let known = |lease: &LeaseView| sizes.of_lease(lease);
         let is_open = |place: &&Place<'_>| {
-            place.gpus.iter().all(|gpu| sharing::is_open_to(gpu, by, &request.owner))
+            place.gpus.iter().all(|gpu| gpu.is_open_to_run(by, &request.owner))
                 && place.is_left_for(job, left)
         };
 
@@ -86,7 +95,7 @@ impl<'a> SharedGpus<'a> {
         for place in self.places.iter().filter(is_open) {
             let has_turn = !place.is_wanted || self.has_run_in_turn(place);
             let obstacle = sharing::obstacle(place.report, &place.gpus, newcomer, &known);
-            match obstacle.or((!has_turn).then_some(NoJoin::Wanted)) {
+            match obstacle.or_else(|| (!has_turn).then_some(NoJoin::Wanted)) {
                 None => with_room.push(place),
                 Some(why) if reasons.len() < NAMED_MAX => {
                     let (index, node) = (place.gpus[0].index, &place.report.name);
@@ -105,7 +114,8 @@ impl<'a> SharedGpus<'a> {
         Ok(Joined { place: (report.node, report.incarnation, gpus), has_passed: *is_wanted })
     }
 
-    /// The runs that an earlier controller has placed may all have passed others.
+    /// Whether a run has got these GPUs without passing a request. Of the runs that an earlier
+    /// controller has placed, that is not known.
     fn has_run_in_turn(&self, place: &Place<'_>) -> bool {
         let running = &self.current.running;
         let mut started = place.runs().filter_map(|lease| running.get(place.report.node, lease));

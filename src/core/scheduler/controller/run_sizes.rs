@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::running::Task;
 use crate::core::scheduler::queue::User;
+use crate::core::scheduler::sharing::measured;
 use crate::model::mandate::Submitter;
 use crate::model::report::{LeaseView, Report};
 use crate::model::sharing::{CommandId, RunSize};
@@ -31,7 +32,7 @@ impl RunSizes {
     /// Takes note of the runs on a node.
     pub(super) fn learn(&mut self, report: &Report, now: Instant) {
         for lease in report.leases() {
-            let Some(measured) = lease.terms().run.and_then(|run| run.measured) else { continue };
+            let Some(measured) = measured(lease) else { continue };
             let Some(key) = lease.submitter.and_then(|by| key(by, &lease.owner)) else { continue };
             let first = Some((report.node, lease.attempt_id()));
             let new = Seen { size: measured.size, first, has_steady_loads: false, at: now };
@@ -48,9 +49,8 @@ impl RunSizes {
         let has_ended = |(node, attempt): &mut Task| {
             *node == report.node && report.leases().all(|lease| lease.attempt_id() != *attempt)
         };
-        for seen in self.0.values_mut() {
-            seen.first.take_if(has_ended);
-        }
+        // A first run that has ended before any work has held little more than CUDA's context.
+        self.0.retain(|_, seen| seen.first.take_if(has_ended).is_none() || seen.size.gpu_load > 0);
         while self.0.len() > COMMANDS_MAX {
             let oldest = self.0.iter().min_by_key(|(_, seen)| seen.at);
             let Some(oldest) = oldest.map(|(key, _)| key.clone()) else { break };
@@ -66,8 +66,8 @@ impl RunSizes {
 
     /// The same for a lease. A steady run that this controller has not noted yet counts itself.
     pub(super) fn of_lease(&self, lease: &LeaseView) -> Option<RunSize> {
-        let own = lease.terms().run?.measured.filter(|measured| measured.is_steady);
-        self.of(lease.submitter?, &lease.owner).or(own.map(|measured| measured.size))
+        let own = measured(lease).filter(|measured| measured.is_steady);
+        self.of(lease.submitter?, &lease.owner).or_else(|| own.map(|measured| measured.size))
     }
 }
 

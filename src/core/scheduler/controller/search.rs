@@ -234,6 +234,11 @@ impl<'a> Search<'a> {
         }
         if reached.is_some() && !is_preemptible {
             self.waits.note_limited(waiting);
+            let (fleet, limits) = (self.fleet, &self.limits);
+            self.shared.note_limited(|run| {
+                let user = fleet.user(run.home, run.submitter, &run.owner);
+                tightest.is_some_and(|limit| limits.applies_to(user, limit))
+            });
             let group = tightest.filter(|it| it.of != user);
             let note = group.map(|it| format!("that counts all members of the group {}", it.of.1));
             return self.hold_back(waiting, reached, note.or(job.why_alone));

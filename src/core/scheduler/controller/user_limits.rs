@@ -57,6 +57,11 @@ impl<'a> UserLimits<'a> {
         gpu_limits(self.rules, self.limits, user)
     }
 
+    /// Whether the GPUs of a user count towards a limit.
+    pub(super) fn applies_to(&self, user: User<&str>, limit: Tightest<'_>) -> bool {
+        gpu_limits(self.rules, self.limits, user).any(|(of, _)| of == limit.of)
+    }
+
     /// Most GPUs that a user may have at once.
     pub(super) fn limit(&self, user: User<&'a str>) -> Option<u32> {
         self.limits_of(user).map(|(_, limit)| limit).min()

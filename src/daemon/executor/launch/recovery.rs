@@ -6,8 +6,8 @@ use super::Launcher;
 use super::about::About;
 use crate::clock;
 use crate::core::executor::ledger::{Input, LeaseRecord};
-use crate::core::jobs::family_of;
 use crate::daemon::executor::local_tasks::{LocalTask, ended};
+use crate::model::array::family_of;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
 use crate::runtime::{Backend as _, Ending, Recovered};
@@ -87,8 +87,7 @@ impl Launcher {
     pub(super) async fn reconnect(self: Arc<Self>, about: About) {
         let task = about.lease.task;
         if let Some(found) = self.backend.reconnect(task).await {
-            // Nobody knows which neighbours it has had meanwhile.
-            self.follow(about, found).sharing.note_neighbour();
+            self.follow(about, found);
             return;
         }
         self.files.forget(task).await;
@@ -109,7 +108,6 @@ impl Launcher {
         self.table.ended(record.task);
         let at = ending.at.unwrap_or_else(clock::wall);
         let local = self.local_task(about, ended(ending.totals, ending.outcome.clone(), at));
-        local.sharing.note_neighbour();
         let outcome = self.repeat_if_harmed(&local, ending.outcome).await;
         let progress = ended(ending.totals, outcome, at);
         self.table.insert(Arc::new(LocalTask { progress, ..local }));

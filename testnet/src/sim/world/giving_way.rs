@@ -23,7 +23,8 @@ use crate::sim::sabotage::Sabotage;
 const LEAST_RUN: Duration = Duration::from_secs(1);
 
 impl World {
-    /// For the lease of a preemptible task, a replica or a measured run: its submitter, and its whole job.
+    /// For the lease of a preemptible task, a replica or a measured run: its submitter, and its
+    /// whole job.
     pub(super) fn terms_of(
         &self,
         home: usize,

@@ -8,7 +8,6 @@ use gpuvine::model::task::{Outcome, TaskId};
 use gpuvine::model::time::{Duration, Instant};
 use rand::RngExt as _;
 
-use super::sharing::{note_harm, run_of};
 use super::{Scope, World};
 use crate::sim::invariants::Fact;
 use crate::sim::machine::{LocalTask, Process, Temper};
@@ -84,7 +83,7 @@ impl World {
         let count = gpus.len();
         let share_bytes = process.lease.share_bytes;
         self.checks.see(&Fact::Now(self.now));
-        let is_measured = run_of(&process).is_some();
+        let is_measured = process.run().is_some();
         self.checks.see(&Fact::Started { machine, task, gpus: &gpus, share_bytes, is_measured });
         self.say(machine, "starts", format_args!("{task} on {count} GPUs"));
 
@@ -231,7 +230,7 @@ impl World {
             }
             Step::Gone => {
                 process.end(now);
-                if note_harm(process) {
+                if process.note_harm() {
                     let batch = process.batch.as_ref();
                     let element = batch.map_or((task.job, 0), |it| (it.array, it.first));
                     self.checks.see(&Fact::Harmed { machine, task, element });

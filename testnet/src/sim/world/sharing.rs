@@ -30,10 +30,6 @@ fn appetite(task: TaskId) -> (u32, u32) {
     }
 }
 
-pub(super) fn run_of(process: &Process) -> Option<Run> {
-    process.lease.submitter?.terms.run
-}
-
 impl World {
     /// Lets half of the jobs with whole GPUs of one node share them, and makes some of them sweeps.
     pub(super) fn with_sharing(&self, job: JobId, need: &Need, temper: Temper) -> Temper {
@@ -68,7 +64,7 @@ impl World {
     pub(super) fn begin_run(&mut self, machine: usize, task: TaskId) {
         let here = &self.machines[machine];
         let process = &here.processes[&task];
-        if run_of(process).is_none() {
+        if process.run().is_none() {
             return;
         }
         let runs = process.temper.runs;
@@ -145,7 +141,7 @@ impl World {
             let gpu_load = (LOAD * self.tasks_on_gpu_of(machine, task).len() as u32).min(100);
             (task, RunSize { gpu_mib: process.on_gpu.mib, gpu_load, ram_mib: 512, cpu_load: 50 })
         };
-        let runs = self.machines[machine].running().filter(|it| run_of(it).is_some()).map(size);
+        let runs = self.machines[machine].running().filter(|it| it.run().is_some()).map(size);
         let reading = RunReading { runs: runs.collect(), idle_cpus: 800 };
         self.input(machine, Input::MemoryFree(32 << 30));
         self.with_core(machine, |node, clocks, out| node.measure_runs(&reading, clocks, out));
@@ -153,17 +149,23 @@ impl World {
     }
 }
 
-/// Changes the outcome of a run that has ended, if its neighbours may have harmed it. Returns
-/// whether they may have.
-pub(super) fn note_harm(process: &mut Process) -> bool {
-    let may_be_harmed = run_of(process).is_some_and(|run| !run.is_repeated)
-        && process.on_gpu.has_had_neighbour
-        && !process.told_to_stop;
-    let errors = if process.on_gpu.has_lacked_memory { "out of memory" } else { "ValueError" };
-    let outcome = process.outcome.as_ref().filter(|_| may_be_harmed);
-    let Some(repeated) = outcome.and_then(|it| repeated_alone(it, errors, "")) else {
-        return false;
-    };
-    process.outcome = Some(repeated);
-    true
+impl Process {
+    pub(super) fn run(&self) -> Option<Run> {
+        self.lease.submitter?.terms.run
+    }
+
+    /// Changes the outcome of a run that has ended, if its neighbours may have harmed it. Returns
+    /// whether they may have.
+    pub(super) fn note_harm(&mut self) -> bool {
+        let may_be_harmed = self.run().is_some_and(|run| !run.is_repeated)
+            && self.on_gpu.has_had_neighbour
+            && !self.told_to_stop;
+        let errors = if self.on_gpu.has_lacked_memory { "out of memory" } else { "ValueError" };
+        let outcome = self.outcome.as_ref().filter(|_| may_be_harmed);
+        let Some(repeated) = outcome.and_then(|it| repeated_alone(it, errors, "")) else {
+            return false;
+        };
+        self.outcome = Some(repeated);
+        true
+    }
 }

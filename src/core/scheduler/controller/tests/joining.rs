@@ -178,6 +178,32 @@ fn a_user_at_the_limit_fills_the_gpus_that_she_has() {
 }
 
 #[test]
+fn a_gpu_is_not_refilled_for_ever_while_a_job_waits_for_the_limit() {
+    let mut bench = Bench::new(2);
+    bench.scheduler.gpus_per_user.insert("ada".into(), 1);
+    bench.submit((1..9).map(|id| run(id, "ada", 1)));
+    let half = RunSize { gpu_mib: 30 << 10, ..LIGHT };
+    assert_eq!(bench.settle(1, half), [2]);
+    assert!(bench.submit([ResourceRequest { priority: 1, ..whole(20, "ada") }]).is_empty());
+    bench.settle(2, half);
+    assert_eq!(bench.end(1), [3]);
+    bench.settle(3, half);
+    assert!(bench.end(2).is_empty());
+    assert_eq!(bench.end(3), [20]);
+}
+
+#[test]
+fn a_run_that_has_ended_before_any_work_says_nothing_about_its_command() {
+    let mut bench = Bench::new(1);
+    bench.submit((1..5).map(|id| run(id, "ada", 1)));
+    let context = RunSize { gpu_mib: 512, gpu_load: 0, ..LIGHT };
+    assert!(bench.measure(1, context, false, 3_200).is_empty());
+    assert_eq!(bench.end(1), [2]);
+    assert!(bench.measure(2, LIGHT, false, 3_200).is_empty());
+    assert_eq!(bench.settle(2, LIGHT), [3, 4]);
+}
+
+#[test]
 fn a_run_with_several_gpus_joins_only_runs_with_as_many() {
     let pair = |id| ResourceRequest { need: request(id, 2).need, ..run(id, "ada", 2) };
     let mut bench = Bench::new(3);

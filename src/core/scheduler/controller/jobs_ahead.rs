@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Current, Fleet, TOLD_MAX};
-use crate::core::jobs::family_of;
 use crate::core::scheduler::queue::{GPU_SECS, Waiting};
+use crate::model::array::family_of;
 use crate::model::id::JobId;
 use crate::model::report::LeaseView;
 use crate::model::task::AttemptId;
