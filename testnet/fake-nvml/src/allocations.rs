@@ -54,7 +54,7 @@ fn lock(file: &File, command: i32) -> Option<u32> {
         libc::fcntl(file.as_raw_fd(), command, &raw mut lock);
         lock
     };
-    (i32::from(lock.l_type) != libc::F_UNLCK as i32).then_some(lock.l_pid.unsigned_abs())
+    (i64::from(lock.l_type) != i64::from(libc::F_UNLCK)).then_some(lock.l_pid.unsigned_abs())
 }
 
 /// The living processes that have memory of a GPU, with their loads. `own` is left out.

@@ -102,7 +102,7 @@ impl World {
                 runs.for_each(|run| run.is_repeated = false);
             }
             Some(Sabotage::ConfuseUsers) => {
-                request.submitter.iter_mut().for_each(|by| by.in_mesh = true)
+                request.submitter.iter_mut().for_each(|by| by.in_mesh = true);
             }
             Some(Sabotage::SweepsFirst)
                 if request.submitter.is_some_and(|by| by.terms.run.is_some()) =>
