@@ -94,7 +94,7 @@ fn waits_of(rows: &str, are_preemptible: bool) -> Vec<u64> {
 
 #[test]
 fn light_jobs_share_their_gpu_and_slow_each_other_down() {
-    let rows = b"submit_s,duration_s,gpus,user\n0,970,1,ada\n0,940,1,ada\n0,600,1,ada";
+    let rows = b"submit_s,duration_s,gpus,user\n0,970,1,ada\n0,940,1,ada\n100,600,1,ada";
     let mut jobs = trace::parse(rows).unwrap().0;
     for (job, gib) in jobs.iter_mut().zip([20, 20, 70]) {
         (job.nodes, job.shared_mib) = (1, Some(gib << 10));
@@ -102,7 +102,7 @@ fn light_jobs_share_their_gpu_and_slow_each_other_down() {
     // The third one joins them, too, does not fit, and is repeated alone.
     assert_eq!(
         secs(&cluster::replay(&jobs, &[1], &ProgressBar::hidden()).unwrap().0),
-        [61, 91, 1_031]
+        [61, 91, 931]
     );
 }
 
