@@ -120,7 +120,7 @@ struct State {
     /// A file that has arrived without the rest of its checkpoint.
     unplaced: Option<ByteBuf>,
     /// The hashes of protected files, so that each version is read once.
-    hashed: HashMap<Vec<u8>, (Stamp, Option<FileHash>)>,
+    hashed: HashMap<Vec<u8>, (Stamp, FileHash)>,
     /// A database that a program here has kept from being written.
     busy: Option<Vec<u8>>,
 }
@@ -239,8 +239,12 @@ impl Destination {
 
     /// The hash of a file, which may be one of a task and have any size.
     fn hash(&self, file: &File) -> io::Result<FileHash> {
-        let go_on = |_| self.wanted.as_ref().is_none_or(|it| it.strong_count() > 0);
-        Ok(hash_start(file, file.metadata()?.len(), go_on)?.0)
+        Ok(hash_start(file, file.metadata()?.len(), |_| self.is_wanted())?.0)
+    }
+
+    /// False on a thread whose transfer was dropped. No file is read there, so each looks changed.
+    fn is_wanted(&self) -> bool {
+        self.wanted.as_ref().is_none_or(|wanted| wanted.strong_count() > 0)
     }
 
     /// Refuses to replace what `cp` would write into: devices, pipes, and files behind links.
@@ -291,6 +295,9 @@ impl Destination {
         };
         if self.is_alias(folder, path) {
             return remove();
+        }
+        if name != split(path).1 && !self.is_wanted() {
+            return Err(io::ErrorKind::TimedOut.into());
         }
 
         self.make_room(folder, &join(split(path).0, &name), entry)?;

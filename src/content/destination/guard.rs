@@ -198,7 +198,7 @@ impl Destination {
             return Some(content);
         }
         if let Some((_, content)) = state.hashed.get(here).filter(|old| old.0 == stamp) {
-            return *content;
+            return Some(*content);
         }
         drop(state);
 
@@ -207,9 +207,9 @@ impl Destination {
         if FileType::from_raw_mode(found.st_mode).is_symlink() {
             return self.content_of_link(&folder, here);
         }
-        let content = self.hash(&open_file_below(&folder, name, None).ok()?.0).ok();
+        let content = self.hash(&open_file_below(&folder, name, None).ok()?.0).ok()?;
         self.state.lock().hashed.insert(here.to_vec(), (stamp, content));
-        content
+        Some(content)
     }
 
     /// The hash of a link as a job gets it: a link that `--out` names is sent as its file.
@@ -306,7 +306,7 @@ impl Destination {
             }
 
             tracing::debug!(path = ?String::from_utf8_lossy(path), ?conflict, "kept the local file");
-            if free == name {
+            if free == name && self.is_wanted() {
                 self.state.lock().conflicts.insert(path.to_vec(), conflict);
             }
         }

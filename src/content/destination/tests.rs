@@ -376,3 +376,22 @@ async fn only_the_new_bytes_of_a_file_that_has_grown_are_sent() {
     assert_eq!(io::read_to_string(&mut reader).unwrap(), "1234567");
     assert_eq!(read(place.to.join("rewritten")), "abcdefg");
 }
+
+/// The transfer of a running job is dropped when that job ends, but its thread goes on.
+#[tokio::test]
+async fn a_dropped_transfer_makes_no_file_look_changed() {
+    let place = place(&[("model", "new")]);
+    fs::write(place.to.join("model"), "before").unwrap();
+    let last = destination(&place.to, &[""]).guard(given(&[("model", "before")]));
+    let dropped = Destination { wanted: Some(Weak::new()), ..last.clone() };
+    assert!(dropped.has_changed(b"model"));
+
+    fs::write(place.to.join("arrived"), "new").unwrap();
+    let all = all_of(&place.from);
+    let entry = &all.1.manifest.entries[0];
+    assert!(dropped.place(&open(&place.to), b"arrived", b"model", entry).is_err());
+
+    send(&all, &last).await.unwrap();
+    assert_eq!(read(place.to.join("model")), "new");
+    assert!(!last.has_conflicts() && !place.to.join("model.job-812").exists());
+}
