@@ -2,6 +2,7 @@
 //! may have a million elements, so this asks the nodes and not the home.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use super::report::shorten;
 use super::{Download, Origin, Received};
@@ -52,19 +53,44 @@ impl Origin {
         home: &Client,
     ) -> BTreeMap<String, Self> {
         let array = job.array.as_ref().and_then(|array| array.spec.parse::<Array>().ok());
-        let indexes = (0..).map_while(|position| array.as_ref()?.indexes.get(position));
+        let count = array.as_ref().map_or(0, |array| array.indexes.len().min(ELEMENTS_MAX as u32));
+        let element_at = async |position: u32| {
+            let index = array.as_ref()?.indexes.get(position)?;
+            home.job(&format!("{}.{index}", job.id)).await.ok()
+        };
+
         let mut origins = BTreeMap::new();
-        for index in indexes.take(ELEMENTS_MAX) {
-            if batches.is_empty() {
-                break;
-            }
-            let Ok(element) = home.job(&format!("{}.{index}", job.id)).await else { break };
-            if let Some(batch) = element.batch.as_ref().and_then(|batch| batches.take(batch)) {
-                origins.insert(batch, Self::of(&element));
+        // The batch of a restarted element may lie inside another one, where skipping misses it.
+        for may_skip in [true, false] {
+            let mut position = 0;
+            while position < count && !batches.is_empty() {
+                let Some(element) = element_at(position).await else { return origins };
+                if let Some(batch) = element.batch.as_ref().and_then(|batch| batches.take(batch)) {
+                    origins.insert(batch, Self::of(&element));
+                }
+                let has_same_batch = async |other: u32| {
+                    may_skip && element_at(other).await.is_some_and(|it| it.batch == element.batch)
+                };
+                position = end_of_run(position..count, has_same_batch).await;
             }
         }
         origins
     }
+}
+
+/// The first position after the start of a range that does not belong to the run which begins
+/// there, or else the end of the range. The number of questions grows with the logarithm of the run.
+async fn end_of_run(range: Range<u32>, belongs: impl AsyncFn(u32) -> bool) -> u32 {
+    let (mut last, mut end, mut step) = (range.start, range.end, 1);
+    while end - last > 1 {
+        let asked = last + step.min((end - last) / 2);
+        if belongs(asked).await {
+            (last, step) = (asked, step.saturating_mul(2));
+        } else {
+            end = asked;
+        }
+    }
+    end
 }
 
 /// The folders in which an ended job may have left files.
@@ -99,4 +125,24 @@ fn not_downloaded(Error { error, .. }: &Error) -> Error {
     let is_final = Sentence::of(&error.message) == Some(Sentence::FilesRemoved);
     let code = if is_final { Code::NoFiles } else { Code::NoResults };
     code.error(format!("the new files were not downloaded: {}", error.message)).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_end_of_a_long_batch_is_found_with_few_questions() {
+        for (end, questions_max) in [(6, 1), (7, 3), (255, 16), (2_999, 24), (3_000, 24)] {
+            let questions = Cell::new(0);
+            let belongs = async |position: u32| {
+                questions.set(questions.get() + 1);
+                position < end
+            };
+            assert_eq!(end_of_run(5..3_000, belongs).await, end);
+            assert!(questions.get() <= questions_max, "{end}: {questions:?}");
+        }
+    }
 }
