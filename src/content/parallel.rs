@@ -12,7 +12,7 @@ const THREADS_MAX: usize = 8;
 
 /// So many items get a thread even if no core is free. The kernel's cache seldom has all their
 /// files, so threads wait for the disk.
-const ITEMS_PER_THREAD: usize = 8_192;
+const ITEMS_PER_THREAD: usize = 2_048;
 
 /// Items that a thread takes at once. Starting a thread takes as long as some small files.
 const PART: usize = 64;
@@ -39,7 +39,13 @@ fn map_parts<T: Sync, S: Default, R: Send, E: Send>(
     items: &[T],
     work: impl Fn(&mut S, usize, &T) -> Result<R, E> + Sync,
 ) -> Result<Vec<R>, E> {
-    let parts = Mutex::new(Some((0..).step_by(part).zip(items.chunks(part))));
+    let mut parts: Vec<_> = (0..).step_by(part).zip(items.chunks(part)).collect();
+    // Files are sent and received from the first to the last. If many are hashed before that and
+    // copied after it from the last to the first, each step begins with files that are still cached.
+    if items.len() > ITEMS_PER_THREAD {
+        parts.reverse();
+    }
+    let parts = Mutex::new(Some(parts.into_iter()));
     let next = || parts.lock().as_mut()?.next();
     let run = || {
         let (mut state, mut done) = (S::default(), Vec::new());
@@ -74,12 +80,12 @@ mod tests {
 
     #[test]
     fn results_keep_their_order_and_no_error_is_lost() {
-        let items: Vec<usize> = (0..10 * PART + 1).collect();
+        let items: Vec<usize> = (0..=ITEMS_PER_THREAD).collect();
         let fail_at = |bad| {
             map_parallel(&items, |(), index, item| if *item == bad { Err(bad) } else { Ok(index) })
         };
         assert_eq!(fail_at(usize::MAX).as_ref(), Ok(&items));
-        for bad in [0, PART, 10 * PART] {
+        for bad in [0, PART, ITEMS_PER_THREAD] {
             assert_eq!(fail_at(bad), Err(bad));
         }
     }
