@@ -2,7 +2,7 @@
 //!
 //! All its files are in one temporary folder. A helper process, the keeper, is the parent of all
 //! its processes. The keeper removes both when its standard input closes, so nothing is left even
-//! if the program that has made the mesh is killed.
+//! if the program that has made the mesh is killed. If both are killed, the next keeper does that.
 
 mod keeper;
 
@@ -16,7 +16,7 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context as _, Result, bail, ensure};
 use tokio::time::sleep;
 
-use self::keeper::Order;
+use self::keeper::{FOLDER_PREFIX, Order};
 pub(crate) use self::keeper::{KEEPER, keeper_main};
 use crate::api::client::Client;
 use crate::client::DEMO;
@@ -32,6 +32,8 @@ const ASK_EVERY: Duration = Duration::from_millis(25);
 pub struct Mesh {
     root: PathBuf,
     keeper: Child,
+    /// See [`keeper::lock`].
+    _lock: File,
     program: PathBuf,
     prefix: Vec<OsString>,
     /// The names of the nodes. The first one is the founder.
@@ -48,10 +50,16 @@ impl Mesh {
         let program = std::env::current_exe().context("cannot find the file of this program")?;
         let root = create_root()?;
 
-        let mut keeper = command(&program, &root);
-        keeper.arg(KEEPER).arg(&root).stdin(Stdio::piped()).stdout(Stdio::null());
-        let keeper = keeper.spawn().inspect_err(|_| crate::best_effort::remove_dir_all(&root))?;
-        Ok(Self { root, keeper, program, prefix, nodes: Vec::new() })
+        let start_keeper = || {
+            let lock = keeper::lock(&root)?;
+            let mut keeper = command(&program, &root);
+            // The keeper prints nothing, and holds the lock through its standard output.
+            keeper.arg(KEEPER).arg(&root).stdin(Stdio::piped()).stdout(lock.try_clone()?);
+            io::Result::Ok((keeper.spawn()?, lock))
+        };
+        let (keeper, lock) =
+            start_keeper().inspect_err(|_| crate::best_effort::remove_dir_all(&root))?;
+        Ok(Self { root, keeper, _lock: lock, program, prefix, nodes: Vec::new() })
     }
 
     /// The folder with all files of the mesh.
@@ -202,7 +210,7 @@ fn create_root() -> Result<PathBuf> {
     // `/tmp` is often in memory, and the packages of a training have gigabytes.
     let named = std::env::var_os("TMPDIR").filter(|path| !path.is_empty());
     let parent = std::path::absolute(named.unwrap_or_else(|| "/var/tmp".into()))?;
-    let root = parent.join(format!("gpuvine-demo-{:08x}", rand::random::<u32>()));
+    let root = parent.join(format!("{FOLDER_PREFIX}{:08x}", rand::random::<u32>()));
 
     // The tasks of root's daemons have other ids, and must reach their folders.
     let mode = if rustix::process::geteuid().is_root() { 0o711 } else { 0o700 };

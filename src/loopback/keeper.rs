@@ -1,23 +1,31 @@
 //! The process that starts the daemons of a temporary mesh, and removes all of it in the end.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::Arc;
 
-use rustix::process::{Pid, Signal, WaitOptions};
+use rustix::process::{Pid, Signal, WaitOptions, geteuid};
 use serde::{Deserialize, Serialize};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::client::DEMO;
 use crate::clock;
 use crate::model::time::Duration;
-use crate::runtime::{SHORT_PATHS, processes, remove_dead_links, remove_folder};
+use crate::runtime::{SHORT_PATHS, SUPERVISOR, processes, remove_dead_links, remove_folder};
 
 /// The first argument of the keeper. The second one is the folder of the mesh.
 pub(crate) const KEEPER: &str = "__mesh";
+
+/// How the name of a mesh's folder begins.
+pub(super) const FOLDER_PREFIX: &str = "gpuvine-demo-";
+
+/// The file in that folder which is locked while the mesh is in use.
+const LOCK: &str = "in-use";
 
 /// How long killed processes may take to end. One that waits for a dead disk never does.
 const ENDED_WITHIN: Duration = Duration::from_secs(10);
@@ -36,15 +44,48 @@ pub(crate) fn keeper_main(arguments: &[OsString]) -> ExitCode {
         return ExitCode::FAILURE;
     }
 
+    for abandoned in abandoned_beside(&root) {
+        // The next keeper tries again.
+        let _ = remove_mesh(&abandoned);
+    }
     let served = serve();
-    end_processes(&root);
-    // A process that the keeper has not started may still change files while it ends.
-    let removed = remove_folder(&root).or_else(|_| remove_folder(&root));
-    remove_dead_links(Path::new(SHORT_PATHS), &root);
+    let removed = remove_mesh(&root);
 
     let Err(error) = served.and(removed) else { return ExitCode::SUCCESS };
     let _ = writeln!(io::stderr(), "gpuvine: the mesh in {}: {error}", root.display());
     ExitCode::FAILURE
+}
+
+/// Marks the folder of a mesh as in use, for as long as any process has the returned file open.
+pub(super) fn lock(root: &Path) -> io::Result<File> {
+    // Other keepers must never find the file without its lock.
+    let new = root.join(LOCK).with_extension("new");
+    let file = File::create_new(&new)?;
+    file.lock()?;
+    fs::rename(new, root.join(LOCK))?;
+    Ok(file)
+}
+
+/// The folders of this user's meshes whose program and keeper were both killed.
+fn abandoned_beside(root: &Path) -> Vec<PathBuf> {
+    let is_abandoned = |entry: &fs::DirEntry| {
+        // This does not follow a link.
+        let found = entry.metadata();
+        entry.file_name().as_encoded_bytes().starts_with(FOLDER_PREFIX.as_bytes())
+            && found.is_ok_and(|found| found.is_dir() && found.uid() == geteuid().as_raw())
+            && File::open(entry.path().join(LOCK)).is_ok_and(|file| file.try_lock().is_ok())
+    };
+    let entries = root.parent().and_then(|parent| parent.read_dir().ok()).into_iter().flatten();
+    entries.flatten().filter(is_abandoned).map(|entry| entry.path()).collect()
+}
+
+/// Ends the processes of a mesh, and removes its files.
+fn remove_mesh(root: &Path) -> io::Result<()> {
+    end_processes(root);
+    // A process that the keeper has not started may still change files while it ends.
+    let removed = remove_folder(root).or_else(|_| remove_folder(root));
+    remove_dead_links(Path::new(SHORT_PATHS), root);
+    removed
 }
 
 /// Starts processes until standard input ends.
@@ -74,6 +115,7 @@ fn end_processes(root: &Path) {
     loop {
         let mut left = processes::descendants(std::process::id());
         left.extend(commands_of_user(root));
+        left.extend(supervisors_with_tasks(root));
         processes::signal(&left, Signal::KILL);
         while rustix::process::wait(WaitOptions::NOHANG).is_ok_and(|ended| ended.is_some()) {}
 
@@ -99,4 +141,19 @@ fn commands_of_user(root: &Path) -> Vec<Pid> {
             && processes::variable(*pid, DEMO).is_some_and(|demo| Path::new(&demo) == root)
     });
     found.into_iter().filter_map(processes::to_pid).collect()
+}
+
+/// The supervisors of a mesh, and their tasks. If their keeper was killed, they are the descendants
+/// of no other keeper.
+fn supervisors_with_tasks(root: &Path) -> Vec<Pid> {
+    let is_of_mesh = |pid: &u32| {
+        let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        let mut arguments = line.split(|byte| *byte == 0).skip(1).map(OsStr::from_bytes);
+        arguments.next() == Some(SUPERVISOR.as_ref())
+            && arguments.next().is_some_and(|tasks| Path::new(tasks).starts_with(root))
+    };
+    let supervisors = processes::all().into_iter().filter(is_of_mesh);
+    supervisors
+        .flat_map(|pid| processes::descendants(pid).into_iter().chain(processes::to_pid(pid)))
+        .collect()
 }

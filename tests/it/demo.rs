@@ -89,3 +89,15 @@ async fn nothing_is_left_after_a_signal() {
         assert_nothing_is_left(place.path());
     }
 }
+
+#[deadline::test]
+async fn the_next_demo_removes_one_that_was_killed_with_its_keeper() {
+    let place = place();
+    let keeper = "$(grep -la '__mes[h].'$GPUVINE_DEMO /proc/[0-9]*/cmdline | cut -d / -f 3)";
+    let mut killed = demo(place.path(), &format!("kill -9 {keeper} $PPID"));
+    killed.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status().await.unwrap();
+    assert_eq!(place.path().read_dir().unwrap().count(), 1);
+
+    assert_eq!(code(&call(&mut demo(place.path(), "true"), b"").await.unwrap()), 0);
+    assert_nothing_is_left(place.path());
+}
