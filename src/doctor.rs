@@ -98,6 +98,8 @@ pub(crate) struct Daemon {
     pub(crate) gpus: Vec<GpuView>,
 }
 
+type BoxedCheck = Box<dyn FnOnce(&Machine) -> Vec<Finding> + Send>;
+
 impl Machine {
     pub(crate) async fn new(paths: Paths, client: Client, inviters: Vec<String>) -> Self {
         let began = clock::now();
@@ -143,18 +145,33 @@ impl Machine {
             checks.push(("control groups", system::limits));
             checks.push(("shutdown", shutdown::check));
         }
-        checks.push(("programs", system::programs));
+        checks.push(("PATH", system::path));
         checks.push(("ports", network::check));
-        let left = (self.began + CHECKED_WITHIN).since(clock::now());
-        let running = checks.into_iter().map(async |(name, check)| {
-            let machine = Arc::clone(self);
-            let found = timeout(left, on_thread(move || check(&machine))).await;
-            found.ok().flatten().unwrap_or_else(|| {
-                let why = format!("no answer within {} s", left.as_secs());
-                vec![Finding::problem(name, why).fix("sudo dmesg | tail")]
-            })
+
+        let of_system = checks
+            .into_iter()
+            .map(|(name, check)| self.in_time(name, "sudo dmesg | tail".into(), Box::new(check)));
+        let of_programs = system::program_names().map(|name| {
+            let check = Box::new(move |machine: &Self| system::program(machine, name));
+            self.in_time(name, format!("time {name} --version"), check)
         });
-        join_all(running).await.concat()
+        join_all(of_system.chain(of_programs)).await.concat()
+    }
+
+    /// Runs a check on a thread of its own. `fix` helps to find out why the check hangs.
+    async fn in_time(
+        self: &Arc<Self>,
+        name: &'static str,
+        fix: String,
+        check: BoxedCheck,
+    ) -> Vec<Finding> {
+        let left = (self.began + CHECKED_WITHIN).since(clock::now());
+        let machine = Arc::clone(self);
+        let found = timeout(left, on_thread(move || check(&machine))).await;
+        found.ok().flatten().unwrap_or_else(|| {
+            let why = format!("no answer within {} s", left.as_secs());
+            vec![Finding::problem(name, why).fix(fix)]
+        })
     }
 
     fn edit_settings(&self) -> ShellCommand {

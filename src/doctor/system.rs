@@ -226,33 +226,51 @@ pub(super) fn limits(machine: &Machine) -> Vec<Finding> {
     [groups].into_iter().chain(locked).collect()
 }
 
-pub(super) fn programs(machine: &Machine) -> Vec<Finding> {
-    let of_tasks = machine.config.task_env.get("PATH").map_or(PATH, String::as_str);
+/// The programs that tasks need. Each has a check of its own, because each may hang.
+pub(super) fn program_names() -> impl Iterator<Item = &'static str> {
+    let names = PROGRAMS.iter().map(|(name, ..)| *name).chain(["python3"]);
+    names.filter(|_| cfg!(target_os = "linux"))
+}
+
+/// Checks one of [`program_names`].
+pub(super) fn program(machine: &Machine, name: &str) -> Vec<Finding> {
+    let file = find_for_tasks(machine, name);
+    match PROGRAMS.iter().find(|(known, ..)| *known == name) {
+        Some(wanted) => vec![version(wanted, file)],
+        None => Vec::from_iter(file.and_then(headers)),
+    }
+}
+
+/// The images of rented containers have their tools outside of the usual folders.
+pub(super) fn path(machine: &Machine) -> Vec<Finding> {
     let own = std::env::var_os("PATH").unwrap_or_default();
+    let missing =
+        ["nvcc", "python3"].into_iter().filter(|name| find_for_tasks(machine, name).is_none());
+    let mut only_here = missing.filter_map(|name| find_program(name.as_ref(), &own));
+    let Some(file) = only_here.next().filter(|_| cfg!(target_os = "linux")) else {
+        return Vec::new();
+    };
+
+    let folder = file.parent().unwrap_or(&file).display();
+    let finding = Finding::warning("PATH", format!("tasks do not find {}", file.display()));
+    let line = format!("task_env = {{ PATH = \"{folder}:{}\" }}", path_of_tasks(machine));
+    vec![finding.fix(format!("{}    # add: {line}", machine.edit_settings()))]
+}
+
+fn path_of_tasks(machine: &Machine) -> &str {
+    machine.config.task_env.get("PATH").map_or(PATH, String::as_str)
+}
+
+fn find_for_tasks(machine: &Machine, name: &str) -> Option<PathBuf> {
     let home = std::env::home_dir().filter(|_| !geteuid().is_root()).unwrap_or_default();
     // Tasks find the uv of a user's own daemon there, too.
     let of_user = [".local/bin", ".cargo/bin"].map(|folder| home.join(folder));
-    let find = |name: &str| {
-        let mut of_user = of_user.iter().filter(|_| name == "uv");
-        find_program(name.as_ref(), of_tasks.as_ref())
-            .or_else(|| of_user.find_map(|folder| find_program(name.as_ref(), folder.as_os_str())))
-    };
-    let wanted = if cfg!(target_os = "linux") { &PROGRAMS[..] } else { &[] };
-    let mut found: Vec<Finding> = wanted.iter().map(|it| program(it, find(it.0))).collect();
-    found.extend(find("python3").filter(|_| !wanted.is_empty()).and_then(headers));
-    // The images of rented containers have their tools outside of the usual folders.
-    let only_here = ["nvcc", "python3"].into_iter().filter(|name| find(name).is_none());
-    let mut only_here = only_here.filter_map(|name| find_program(name.as_ref(), &own));
-    if let Some(file) = only_here.next().filter(|_| !wanted.is_empty()) {
-        let folder = file.parent().unwrap_or(&file).display();
-        let finding = Finding::warning("PATH", format!("tasks do not find {}", file.display()));
-        let line = format!("task_env = {{ PATH = \"{folder}:{of_tasks}\" }}");
-        found.push(finding.fix(format!("{}    # add: {line}", machine.edit_settings())));
-    }
-    found
+    let mut of_user = of_user.iter().filter(|_| name == "uv");
+    find_program(name.as_ref(), path_of_tasks(machine).as_ref())
+        .or_else(|| of_user.find_map(|folder| find_program(name.as_ref(), folder.as_os_str())))
 }
 
-fn program(
+fn version(
     &(name, oldest, purpose, get): &(&'static str, &[u32], &str, &str),
     file: Option<PathBuf>,
 ) -> Finding {
