@@ -9,6 +9,7 @@ use super::output::Printer;
 use super::usage;
 use crate::api::client::{Client, Edited};
 use crate::api::{AttemptView, JobView, Revision, messages};
+use crate::client::when::with_local_times;
 use crate::model::id::split_element;
 use crate::model::shell_command::ShellCommand;
 use crate::model::text::printable;
@@ -41,19 +42,26 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     let (home, found) = client.until_answered(find).await?;
     let job = home.job(&found.id).await?;
     let whole = split_element(&job.id).map_or(job.id.as_str(), |(array, _)| array);
-    // The node that submitted the job has it. Older daemons do not know the question.
-    let revision = match home.revision(whole).await {
-        Ok(Some(revision)) => Some(revision),
-        _ => client.revision(whole).await.ok().flatten(),
-    };
+    let revision = revision_of(whole, &home, client).await;
     let edited = home.edited(whole).await.ok().flatten();
     let gpu_use = usage::of_long_job(client, &job).await;
     printer.value(&Shown { job, revision, edited, gpu_use }, |shown| text(shown).join("\n"))
 }
 
+/// The commit of a job. The node that submitted the job has it, and older daemons do not know the
+/// question.
+pub(super) async fn revision_of(job: &str, home: &Client, client: &Client) -> Option<Revision> {
+    match home.revision(job).await {
+        Ok(Some(revision)) => Some(revision),
+        _ => client.revision(job).await.ok().flatten(),
+    }
+}
+
 fn text(Shown { job, revision, edited, gpu_use }: &Shown) -> Vec<String> {
     let line = |name: &str, value: &str| format!("{name:<11}{}", printable(value));
     let some = |name: &str, value: &Option<String>| value.as_ref().map(|value| line(name, value));
+    let time =
+        |name: &str, value: &Option<String>| some(name, &value.as_deref().map(with_local_times));
     let (verb, state) = match job.details.service {
         Some(_) => ("serve", state(job)),
         None => ("run", job.state.to_string()),
@@ -70,7 +78,7 @@ fn text(Shown { job, revision, edited, gpu_use }: &Shown) -> Vec<String> {
     let adopted =
         adopted.map(|pid| line("adopted", &format!("process {pid}, with `gpuvine adopt`")));
     let directory = job.command_line.as_ref().and_then(|it| it.directory.clone());
-    let state = messages::with_reason(&state, job);
+    let state = with_local_times(&messages::with_reason(&state, job));
     let mut lines = vec![
         line("job", &format!("{} (number {})", job.id, job.number)),
         line("name", &job.name),
@@ -81,7 +89,7 @@ fn text(Shown { job, revision, edited, gpu_use }: &Shown) -> Vec<String> {
     lines.extend(command);
     lines.extend(some("directory", &directory));
     lines.push(line("home", &job.home));
-    lines.extend(some("submitted", &job.submitted));
+    lines.extend(time("submitted", &job.submitted));
     lines.extend(
         job.earlier.iter().map(|it| line(&format!("attempt {}", it.attempt), &earlier(it))),
     );
@@ -102,13 +110,13 @@ fn text(Shown { job, revision, edited, gpu_use }: &Shown) -> Vec<String> {
         let told = format!("on {}{gpus}: {}{code}", task.node_name, task.state);
         lines.push(line(&format!("node {number}"), &told));
     }
-    lines.extend(some("ends by", &job.ends_by));
+    lines.extend(time("ends by", &job.ends_by));
     lines.extend(job.exit_code.map(|code| line("exit code", &code.to_string())));
     lines.extend(some("GPU use", gpu_use));
     lines.extend(some("results", &arrival::describe(job)));
     lines.extend(messages::notifications(job).iter().map(|told| line("notify", told)));
-    lines.extend(some("files", &job.files_removed));
-    lines.extend(some("edited", &edited.as_ref().map(edit_times)));
+    lines.extend(time("files", &job.files_removed));
+    lines.extend(time("edited", &edited.as_ref().map(edit_times)));
     lines.extend(revision.iter().flat_map(changes));
     lines
 }
@@ -121,7 +129,7 @@ fn earlier(attempt: &AttemptView) -> String {
 fn times(started: Option<&str>, ended: Option<&str>) -> String {
     let started = started.map(|at| format!(", from {at}"));
     let ended = ended.map(|at| format!(" to {at}"));
-    started.into_iter().chain(ended).collect()
+    with_local_times(&started.into_iter().chain(ended).collect::<String>())
 }
 
 fn edit_times(Edited { first, last }: &Edited) -> String {

@@ -13,6 +13,9 @@ const BESIDE_FROM: u16 = 150;
 /// With fewer lines, only the list with the focus is shown.
 const STACKED_FROM: u16 = 12;
 
+/// The lines that a less important list gets even beside long lists: its header and two jobs.
+const GLIMPSE: usize = 3;
+
 /// Lowest and highest chart of the whole mesh, in lines that no list needs.
 const CURVES_MIN: u16 = 7;
 const CURVES_MAX: usize = 14;
@@ -75,12 +78,15 @@ fn stack(buffer: &mut Buffer, mut area: Rect, state: &mut State, panes: &[Pane])
 }
 
 /// Divides lines by weight between lists, each given by the lines that it needs and its weight.
-/// Each gets its header. Those of weight 0 share what the others do not need.
+/// Each gets its header. Beyond [`GLIMPSE`], those of weight 0 share what the others do not need.
 fn divide(lines: usize, needs: &[(usize, usize)]) -> Vec<usize> {
     let mut heights = vec![1; needs.len()];
     for _ in needs.len()..lines {
         let short = (0..needs.len()).filter(|at| heights[*at] < needs[*at].0);
-        let cost = |at: &usize| (needs[*at].1 == 0, heights[*at] * 12 / needs[*at].1.max(1));
+        let cost = |at: &usize| match needs[*at].1 {
+            0 => (heights[*at] >= GLIMPSE, heights[*at] * 3),
+            weight => (false, heights[*at] * 12 / weight),
+        };
         let Some(next) = short.min_by_key(cost) else { break };
         heights[next] += 1;
     }

@@ -66,7 +66,8 @@ pub(super) fn retain(mesh: &mut MeshView, filter: &str) {
     });
 }
 
-/// The lines of the members that match a filter. Nodes without GPUs come last.
+/// The lines of the members that match a filter. Nodes without GPUs come last, and the laptops
+/// among them are listed only by a filter.
 pub(super) fn list(
     mesh: &MeshView,
     filter: &str,
@@ -75,6 +76,9 @@ pub(super) fn list(
     let (filter, mut rows) = (Filter::new(filter), Vec::new());
     let mut nodes: Vec<_> = mesh.nodes.iter().enumerate().collect();
     nodes.retain(|(_, node)| !node.state.has_left());
+    if filter.0.is_empty() && nodes.iter().any(|(_, node)| !node.gpus.is_empty()) {
+        nodes.retain(|(_, node)| !node.gpus.is_empty() || node.always_on != Some(false));
+    }
     nodes.order_by_key(|(_, node)| node.gpus.is_empty());
     for (at, node) in nodes {
         let gpus = node.gpus.iter().enumerate();

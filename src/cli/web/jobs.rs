@@ -15,10 +15,12 @@ use super::worker::Worker;
 use crate::api::client::{Client, Metrics};
 use crate::api::json::Json;
 use crate::api::{CommandLine, JobView};
-use crate::cli::{cancel, repeat};
+use crate::cli::{cancel, repeat, show};
 use crate::client::comparison::{Comparison, Ranking};
 use crate::client::elements::{self, Elements, Group};
 use crate::client::failure::Diagnosis;
+use crate::client::user;
+use crate::model::id::split_element;
 use crate::results::indexes::account_of;
 
 /// The rows of one page of the table of elements.
@@ -33,6 +35,7 @@ pub(super) fn routes(worker: Worker) -> Router {
         .route("/web/comparison", get(compare))
         .route("/web/jobs/{job}/cancel", post(cancel))
         .route("/web/jobs/{job}/command", get(command))
+        .route("/web/jobs/{job}/commit", get(commit))
         .route("/web/jobs/{job}/diagnosis", get(diagnosis))
         .route("/web/jobs/{job}/elements", get(list_elements))
         .route("/web/jobs/{job}/file", get(files::read))
@@ -46,6 +49,7 @@ pub(super) fn routes(worker: Worker) -> Router {
         .route("/web/jobs/{job}/release", post(set_held::<false>))
         .route("/web/jobs/{job}/rerun", post(rerun))
         .route("/web/jobs/{job}/search", get(lines::search))
+        .route("/web/owner", get(owner))
         .with_state(worker)
         .merge(ports)
 }
@@ -63,6 +67,28 @@ async fn command(
     Path(job): Path<String>,
 ) -> Result<Json<Option<CommandLine>>, Refusal> {
     worker.ask(|client| async move { Ok(Json(client.find(&job).await?.1.command_line)) }).await
+}
+
+/// The start of the job's git commit, and whether the job's files differ from that commit.
+async fn commit(
+    State(worker): State<Worker>,
+    Path(job): Path<String>,
+) -> Result<Json<Option<String>>, Refusal> {
+    let work = |client: Client| async move {
+        let whole = split_element(&job).map_or(job.as_str(), |(array, _)| array);
+        let (home, job) = client.find(whole).await?;
+        let text = show::revision_of(&job.id, &home, &client).await.map(|revision| {
+            let is_clean = revision.diff.is_empty() && revision.untracked.is_empty();
+            format!("{:.12}{}", revision.commit, if is_clean { "" } else { ", with changes" })
+        });
+        Ok(Json(text))
+    };
+    worker.ask(work).await
+}
+
+/// The owner of the user's own jobs.
+async fn owner(State(worker): State<Worker>) -> Result<Json<String>, Refusal> {
+    worker.ask(|client| async move { Ok(Json(user::owner(&client).await?)) }).await
 }
 
 async fn metrics(

@@ -134,7 +134,12 @@ function summary(state) {
   const headline = h(
     "div.figure.headline",
     {},
-    h("h1", {}, h("b", {}, number(free.length)), ` of ${count(gpus.length, "GPU")} free`),
+    h(
+      "h1",
+      {},
+      h(free.length > 0 ? "b.good" : "b", {}, number(free.length)),
+      ` of ${count(gpus.length, "GPU")} free`,
+    ),
     h("span.muted.small", {}, named.join(" · ")),
   );
   const figures = h(

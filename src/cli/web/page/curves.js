@@ -32,7 +32,7 @@ const nextMultiple = (step) => (_line, most) => step * Math.max(1, Math.ceil(mos
 const MEASURES = [
   { title: "Utilization", unit: "%", of: (gpu) => gpu.utilization ?? [], top: () => 100 },
   {
-    title: "Memory",
+    title: "GPU memory",
     unit: " GiB",
     of: (gpu) => gpu.memory_used_bytes?.map((bytes) => bytes && bytes / GIB) ?? [],
     top: (gpu) => Math.ceil((gpu.memory_bytes ?? 0) / GIB),

@@ -10,7 +10,7 @@ import { card, isActive, problem } from "./parts.js";
 import { follow, setParams } from "./store.js";
 
 /**
- * @typedef {{ name: string, kind: string, size: number }} Entry
+ * @typedef {{ name: string, kind: string, size: number, modified: string }} Entry
  * @typedef {{ entries: Entry[], is_cut: boolean, bytes_max: number }} Listing
  */
 
@@ -58,7 +58,8 @@ export function filesCard(signal) {
     if (job.files_removed) return card("Files", false, h("p.empty", {}, job.files_removed));
     const { value, error } = listing;
     const { entries = [], task = "", path = "", bytes_max: most = 0 } = value ?? {};
-    const rows = entries.slice(0, SHOWN_MAX).map((entry) => {
+    const shown = resultsFirst(entries, job.started).slice(0, SHOWN_MAX);
+    const rows = shown.map((entry) => {
       const whole = path ? `${path}/${entry.name}` : entry.name;
       if (entry.kind === "folder")
         return row(`${entry.name}/`, "", () => setParams({ folder: whole }));
@@ -81,6 +82,19 @@ export function filesCard(signal) {
     return wasRefused;
   };
   return { draw, isRefused };
+}
+
+/**
+ * What has changed since the job's start comes first, and hidden entries such as `.git` come last.
+ * @param {Entry[]} entries
+ * @param {string} started
+ */
+function resultsFirst(entries, started) {
+  const rank = (/** @type {Entry} */ { name, modified }) => {
+    if (name.startsWith(".")) return 2;
+    return modified >= started ? 0 : 1;
+  };
+  return [...entries].sort((one, other) => rank(one) - rank(other));
 }
 
 /**

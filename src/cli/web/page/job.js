@@ -78,6 +78,12 @@ function panels(latest, signal) {
     /** @returns {Promise<{ words: string[] } | null>} */ async (_, signal) =>
       latest.may_access ? api(jobPath(latest.id, "command"), { signal }) : null,
   );
+  const commit = follow(
+    signal,
+    () => [],
+    /** @returns {Promise<string | null>} */ async (_, signal) =>
+      latest.may_access ? api(jobPath(latest.id, "commit"), { signal }) : null,
+  );
   const findings = followFindings(signal, () => latest);
   const hasElements = latest.may_access && !!latest.array && !latest.details?.service;
   const elements = hasElements && elementsCard(signal, () => latest, actions);
@@ -107,7 +113,11 @@ function panels(latest, signal) {
     const about = card(
       "Details",
       false,
-      h("div.padded", {}, details(job, line.value?.words ?? [], findings.links(), now)),
+      h(
+        "div.padded",
+        {},
+        details(job, line.value?.words ?? [], commit.value, findings.links(), now),
+      ),
     );
     const main = job.may_access ? h("div.log", {}, log(job)) : hidden;
     const side = h("div.stack", {}, about, job.may_access && inside(job));
@@ -144,10 +154,11 @@ function metricsOf(signal, latest) {
 /**
  * @param {Job} job
  * @param {string[]} words Its options, `--` and its command.
+ * @param {string | null | undefined} commit
  * @param {string[]} links The http(s) addresses of its runs in experiment trackers.
  * @param {number} now
  */
-function details(job, words, links, now) {
+function details(job, words, commit, links, now) {
   const at = (/** @type {string | null} */ time) => time && clock(time, now);
   const ahead = (/** @type {string | null} */ time) =>
     time && `${at(time)}, in ${between(now, time)}`;
@@ -165,6 +176,7 @@ function details(job, words, links, now) {
   return facts([
     ["Id", h("code", {}, job.id)],
     ["Command", command && h("code.command", {}, command)],
+    ["Commit", commit],
     ["Node", nodeLinks(job, "a.link")],
     ["GPUs", job.gang ? gpusWanted(job) : gpusOf(job)],
     service

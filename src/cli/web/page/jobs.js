@@ -31,7 +31,10 @@ const STATES = {
   running: { title: "Running", states: "starting,running" },
   waiting: { title: "Waiting", states: "waiting" },
   ended: { title: "Ended", states: "ended" },
+  failed: { title: "Failed", states: "failed,lost,rejected" },
 };
+
+const OWNERS = { all: { title: "Everyone" }, mine: { title: "Mine" } };
 
 /** @type {View} */
 export const jobs = {
@@ -42,9 +45,12 @@ export const jobs = {
     if (id) return openJob(root, signal, id);
     const list = follow(
       signal,
-      (state) => [state.mesh.jobs_version, queryOf(state)],
+      (state) => [state.mesh.jobs_version, queryOf(state), areOwn(state)],
       /** @returns {Promise<JobPage>} */
-      (state, signal) => api("/v1/mesh/jobs", { query: queryOf(state), signal }),
+      async (state, signal) => {
+        const owner = areOwn(state) ? await api("/web/owner", { signal }) : undefined;
+        return api("/v1/mesh/jobs", { query: { ...queryOf(state), owner }, signal });
+      },
     );
     const errorOf = errorLines(signal);
     watch(signal, (state) => {
@@ -53,6 +59,7 @@ export const jobs = {
         "div.toolbar",
         {},
         choice("state", STATES, chosen(state.params, "state", STATES)),
+        choice("owner", OWNERS, chosen(state.params, "owner", OWNERS)),
         page && h("span.muted", {}, count(page.total, "job")),
         h("div.toolbar.push", {}, compareLink(state), pageButtons(page, state)),
       );
@@ -63,6 +70,9 @@ export const jobs = {
     });
   },
 };
+
+/** @param {State} state */
+const areOwn = ({ params }) => chosen(params, "owner", OWNERS) === "mine";
 
 /** @param {State} state */
 function queryOf({ params, filter }) {

@@ -88,7 +88,7 @@ function details(node) {
   return facts([
     ["Id", h("code", {}, node.id)],
     ["CPUs", node.cpus],
-    ["Memory", `${gib(node.memory_bytes)} GiB`],
+    ["RAM", `${gib(node.memory_bytes)} GiB`],
     ["Labels", labelsOf(node)],
     ["Always on", node.always_on !== null && (node.always_on ? "yes" : "no")],
     ["Version", node.version],
@@ -120,7 +120,7 @@ function columns(now) {
     ["GPU", "", (gpu) => [gpu.index, h("span.muted.optional", {}, ` ${shortModel(gpu)}`)]],
     ["Job", "", use],
     ["Load", "number", (gpu) => measure(gpu.utilization, "%")],
-    ["Memory", "number", memory],
+    ["GPU memory", "number", memory],
     ["Power", "optional number", (gpu) => measure(gpu.power_watts, " W")],
     ["Temperature", "optional number", (gpu) => measure(gpu.temperature, " °C")],
   ];

@@ -48,7 +48,7 @@ const columns = (now) => [
   ],
   ["GPUs", "optional", models, "gpus"],
   ["CPUs", "optional number", (node) => node.cpus, "cpus"],
-  ["Memory", "optional number", (node) => `${gib(node.memory_bytes)} GiB`, "memory_bytes"],
+  ["RAM", "optional number", (node) => `${gib(node.memory_bytes)} GiB`, "memory_bytes"],
   ["Version", "optional", (node) => node.version, "version"],
   ["Notes", "optional muted", notes],
 ];
