@@ -96,7 +96,7 @@ use crate::client::{explain_numbers, sources};
     version,
     mut_args = args::from_environment,
     max_term_width = 100,
-    after_help = "Example:\n  gpuvine run --gpus 1 -- python train.py\n\nExit codes: 0 success, 1 failure, 2 wrong usage, 3 cannot connect to the daemon.\n`gpuvine run` exits with the exit code of the command."
+    after_help = "Example:\n  gpuvine run --gpus 1 -- python train.py\n\nExit codes: 0 success, 1 failure, 2 wrong usage, 3 cannot connect to the daemon.\n`gpuvine run` exits with the exit code of the command.\n\nThe manual is in docs/ of the source, and in /usr/share/doc/gpuvine if you have installed the .deb."
 )]
 struct Cli {
     #[command(flatten)]

@@ -13,8 +13,8 @@ use serde_bytes::ByteBuf;
 
 use super::exit::{Exit, Failure};
 use super::output::Printer;
-use crate::api::Code;
 use crate::api::client::Client;
+use crate::api::{Code, JobView};
 use crate::best_effort;
 use crate::client::job::check_destination;
 use crate::client::progress::Notice;
@@ -89,6 +89,22 @@ fn in_job(path: &OsStr) -> Option<(&str, &str)> {
     (!job.is_empty() && !job.contains('/')).then_some((job, path))
 }
 
+/// Finds the job of `JOB:PATH`. Users of `scp` write the name of a machine there.
+async fn find(job: &str, client: &Client) -> Result<(Client, JobView), Failure> {
+    let failure = match client.until_answered(async |client| client.find(job).await).await {
+        Ok(found) => return Ok(found),
+        Err(error) => Failure::from(error),
+    };
+    let nodes = client.nodes().await.unwrap_or_default();
+    let is_machine = job.contains('@') || nodes.iter().any(|node| node.name == job);
+    Err(match is_machine && failure.error.is(Code::NoSuchJob) {
+        true => {
+            failure.hint("this command copies the files of a job; for those of a machine, use scp")
+        }
+        false => failure,
+    })
+}
+
 /// Gets files of a job. Returns false if some of them could not be copied.
 async fn get(
     job: &str,
@@ -145,8 +161,7 @@ async fn get(
     let name = name.map(|name| name.as_bytes().to_vec());
     let destination = Destination::new(top.into(), selection).rename(name);
     let bytes_max = destination.size();
-    let find = async |client: &Client| client.find(job).await;
-    let (home, found) = client.until_answered(find).await?;
+    let (home, found) = find(job, client).await?;
     let (files, start) = TaskFiles::with_path([client, &home], &found, path);
     let folder = ByteBuf::from(start.join(folder).as_os_str().as_bytes());
     let wanted = Wanted { folder, patterns, changed: false, bytes_max };
@@ -254,8 +269,7 @@ async fn put(
     // Then it must be a directory.
     let is_folder = is_one_of_many || pattern.is_empty();
     let to = if is_folder && !to.is_empty() { format!("{to}/") } else { to.to_owned() };
-    let find = async |client: &Client| client.find(job).await;
-    let (home, found) = client.until_answered(find).await?;
+    let (home, found) = find(job, client).await?;
     let (files, start) = TaskFiles::with_path([client, &home], &found, &to);
     let to = start.join(to).into_os_string();
     let what = || format!("sending {}", size(bytes));

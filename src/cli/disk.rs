@@ -8,6 +8,7 @@ use crate::api::client::{Client, ClientError};
 use crate::api::disk::{DiskItem, DiskKind, DiskQuery, Disks, NodeDisk};
 use crate::api::{Code, JobView, messages};
 use crate::client::progress::{Notice, size};
+use crate::client::when::with_local_times;
 use crate::clock;
 use crate::model::id::{JobId, split_element};
 use crate::model::time::WallTime;
@@ -149,7 +150,7 @@ pub(super) fn table<'a>(
             DiskKind::Cache => "cache",
         };
         let until = match &item.expires {
-            Some(at) => format!(", kept until {at}"),
+            Some(at) => format!(", kept until {}", with_local_times(at)),
             None if item.is_needed && item.kind != DiskKind::Running => ", a job needs them".into(),
             None => String::new(),
         };
@@ -194,6 +195,7 @@ pub(super) async fn remind(client: &Client, printer: &Printer) {
         let ending = left().filter(is_notable);
         if let Some((at, job)) = ending.filter_map(|it| Some((it.expires.as_ref()?, &it.id))).min()
         {
+            let at = with_local_times(at);
             printer.message(&format!(
                 "{name} removes the undownloaded files of {job} at {at}: see `gpuvine disk`"
             ));

@@ -10,6 +10,7 @@ use crate::api::admin::{Invite, Invited};
 use crate::api::client::{Client, ClientError};
 use crate::api::messages;
 use crate::auth::{Roles, TICKET_USES_MAX};
+use crate::client::when::with_local_times;
 use crate::clock;
 use crate::daemon::setup;
 use crate::model::temporary;
@@ -65,7 +66,8 @@ pub(crate) async fn run(
     let id = invitation.id.as_ref().map(|id| format!(", id {id}")).unwrap_or_default();
     let about = format!(
         "ticket for {whom}, roles {}, valid until {}{id}",
-        invitation.roles, invitation.expires
+        invitation.roles,
+        with_local_times(&invitation.expires)
     );
     let join = if args.temporary { "gpuvine up --join" } else { "gpuvine start --join" };
     if printer.json || !std::io::stdout().is_terminal() {

@@ -3,17 +3,18 @@
 mod filter;
 
 use std::collections::HashSet;
-use std::io::{self, IsTerminal as _};
 
 use futures::future::join_all;
 use tokio::time::timeout;
 
 use self::filter::Filter;
 use super::exit::{Exit, Failure};
-use super::output::{Narrow, Printer, ago};
+use super::output::{Narrow, Printer, ago, is_for_terminal};
 use crate::api::client::{Client, ClientError, keep_one_of_each};
 use crate::api::{Code, JobReason, JobStatus, JobView, messages};
 use crate::client::comparison::progress_of;
+use crate::client::failure::{Diagnosis, has_failed_task};
+use crate::client::when::with_local_times;
 use crate::clock;
 use crate::model::order::Order as _;
 use crate::model::text::shorten;
@@ -26,9 +27,9 @@ const ENDED_MAX: usize = 20;
 /// Most characters of a reason. `gpuvine why` prints all of it.
 const REASON_MAX: usize = 120;
 
-/// Most jobs whose metrics are read, and how long the list waits for them.
-const PROGRESS_MAX: usize = 32;
-const PROGRESS_WITHIN: Duration = Duration::from_millis(500);
+/// Most jobs whose metrics or error lines are read, and how long the list waits for them.
+const READ_MAX: usize = 32;
+const READ_WITHIN: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -69,7 +70,7 @@ pub(crate) async fn run(
     jobs.order_by_cached_key(|job| (job.submitted.is_none(), job.submitted.clone()));
     let known = jobs.len();
     jobs.retain(|job| args.filter.includes(job));
-    if !printer.json && io::stdout().is_terminal() && args.filter == Filter::default() {
+    if !printer.json && is_for_terminal() && args.filter == Filter::default() {
         let earlier = leave_out_old(&mut jobs);
         if earlier > 0 {
             let how = "`gpuvine jobs --since yesterday` lists more";
@@ -77,7 +78,7 @@ pub(crate) async fn run(
         }
     }
     if !printer.json {
-        add_progress(&mut jobs, client).await;
+        add_from_output(&mut jobs, client).await;
     }
     let now = clock::wall().secs();
     printer.value(&jobs, |jobs| match jobs.len() {
@@ -89,16 +90,22 @@ pub(crate) async fn run(
     })
 }
 
-/// Gives the latest running jobs their step and their loss as a reason, if they have no other.
-async fn add_progress(jobs: &mut [JobView], client: &Client) {
+/// Adds to the reasons of the latest jobs what their output says: the step and the loss of a
+/// running job, and the error line of a failed one.
+async fn add_from_output(jobs: &mut [JobView], client: &Client) {
     let client = &client.clone().tell(|_| ());
     // Only the user of a job gets its command.
-    let own = jobs.iter_mut().rev().filter(|job| job.command.is_some() && may_train(job));
-    let asked = own.take(PROGRESS_MAX).map(async |job| {
-        job.reason = progress_of(&job.id, client).await;
+    let own = jobs.iter_mut().rev().filter(|job| job.command.is_some());
+    let telling = own.filter(|job| may_train(job) || job.state.is_ended() && has_failed_task(job));
+    let asked = telling.take(READ_MAX).map(async |job| {
+        if may_train(job) {
+            job.reason = progress_of(&job.id, client).await;
+        } else if let Some(line) = Diagnosis::of_output(job, client).await.error_line(job) {
+            job.reason = Some(job.reason.take().map(|why| why + ": ").unwrap_or_default() + &line);
+        }
     });
     // The list is complete without them.
-    let _ = timeout(PROGRESS_WITHIN, join_all(asked)).await;
+    let _ = timeout(READ_WITHIN, join_all(asked)).await;
 }
 
 /// Whether a list shows the step and the loss of a job.
@@ -157,7 +164,7 @@ fn reason(job: &JobView) -> String {
     let why = job.reason.clone().map(|why| shorten(why, REASON_MAX));
     let notify = messages::failed_notification(job).map(|told| shorten(told, REASON_MAX));
     let parts = why.iter().chain(&ran).chain(&results).chain(&notify).chain(&job.files_removed);
-    parts.map(String::as_str).collect::<Vec<_>>().join("; ")
+    with_local_times(&parts.map(String::as_str).collect::<Vec<_>>().join("; "))
 }
 
 /// The state of the job. For an array that has not ended, also how many of its elements have.
@@ -217,7 +224,7 @@ pub(crate) fn table(jobs: &[JobView], now: u64, printer: &Printer) -> String {
 
 /// A narrow terminal does not get the `optional` columns, and cuts the reasons.
 fn table_with(optional: &[&str], jobs: &[JobView], now: u64, printer: &Printer) -> String {
-    let header = ["JOB", "NAME", "OWNER", "STATE", "AGE", "GPUS", "NODE", "HOME", "REASON"];
+    let mut header = vec!["JOB", "NAME", "OWNER", "STATE", "AGE", "GPUS", "NODE", "HOME", "REASON"];
     let row = |job: &JobView| {
         let since = job.ended.as_ref().or(job.started.as_ref()).or(job.submitted.as_ref());
         vec![
@@ -235,8 +242,14 @@ fn table_with(optional: &[&str], jobs: &[JobView], now: u64, printer: &Printer) 
     if jobs.is_empty() {
         return "no jobs".into();
     }
-    let narrow = Narrow { optional, cuts_notes: true };
-    printer.table_with(narrow, &header, jobs.iter().map(row).collect())
+    let mut rows: Vec<Vec<String>> = jobs.iter().map(row).collect();
+    // People seldom need the home of a job, but programs count the columns.
+    if is_for_terminal() && !printer.is_verbose {
+        let home = header.len() - 2;
+        header.remove(home);
+        rows.iter_mut().for_each(|row| _ = row.remove(home));
+    }
+    printer.table_with(Narrow { optional, cuts_notes: true }, &header, rows)
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use super::output::Printer;
 use crate::api::client::Client;
 use crate::client::progress::size;
 use crate::client::task_files::TaskFiles;
+use crate::client::when;
 use crate::model::folder::{Listed, ListedKind};
 use crate::model::text::printable_bytes;
 
@@ -53,7 +54,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
             ListedKind::File => (size(entry.size), name),
             ListedKind::Link | ListedKind::Other => (String::new(), name),
         };
-        vec![size, format!("{}", entry.modified), name]
+        vec![size, when::local_text(entry.modified), name]
     };
     printer.line(&printer.table(&["SIZE", "CHANGED", "NAME"], entries.iter().map(row).collect()))
 }

@@ -2,7 +2,7 @@
 
 mod narrow;
 
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::Mutex;
 
 use comfy_table::{Table, presets};
@@ -137,6 +137,11 @@ impl Printer {
             _ => text,
         }
     }
+}
+
+/// Whether standard output is a terminal. Unit tests do not depend on their terminal.
+pub(super) fn is_for_terminal() -> bool {
+    io::stdout().is_terminal() && !cfg!(test)
 }
 
 /// The columns of standard output, if it is a terminal. Unit tests do not depend on their terminal.

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::disk;
 use super::exit::{Exit, Failure};
+use super::latest::named_or_latest;
 use super::output::Printer;
 use crate::api::Code;
 use crate::api::client::Client;
@@ -45,9 +46,9 @@ use crate::runtime::task_of;
     --to, it backs up a service's data, even while the service runs. To copy single files, or \
     files of a running job, use `gpuvine cp`.")]
 pub(crate) struct Args {
-    /// The job: its name, number, or the start of its id
+    /// The job: its name, number, or the start of its id [default: your latest job]
     #[arg(value_name = "JOB")]
-    job: String,
+    job: Option<String>,
     /// The directory for the files [default: the job's project if you are in it, or else the
     /// current one]
     #[arg(long, value_name = "DIR")]
@@ -65,7 +66,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
 
 /// Pulls the files that `gpuvine run` has offered. Standard output belongs to the job.
 pub(super) async fn offered(job: &str, client: &Client, printer: &Printer) -> Result<(), Failure> {
-    let args = Args { job: job.to_owned(), to: None, all: true };
+    let args = Args { job: Some(job.to_owned()), to: None, all: true };
     let (_, told, _) = Box::pin(get(&args, client, printer)).await?;
     printer.message(&told);
     Ok(())
@@ -79,7 +80,8 @@ async fn get(
 ) -> Result<(Value, String, Exit), Failure> {
     let to = args.to.as_deref();
     to.map_or(Ok(()), check_destination)?;
-    let known = disk::known_job(&args.job, client).await?;
+    let named = named_or_latest(args.job.clone(), client, printer).await?;
+    let known = disk::known_job(&named, client).await?;
     let mut pull = Pull {
         job: String::new(),
         to,
@@ -116,7 +118,7 @@ async fn get(
         Some(job) => Box::pin(pull.shared(job)).await?,
         None => None,
     };
-    let job = known.map_or_else(|| args.job.clone(), |job| job.id);
+    let job = known.map_or(named, |job| job.id);
     // The data of a service is in its shared paths, so a backup does not depend on other nodes.
     let is_backup = pull.wants_only_shared() && shared == Some(true) && !pull.has_ended;
     let own = if is_backup { Ok(true) } else { Box::pin(own_files(&job, &mut pull)).await };

@@ -18,7 +18,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args as _, Command};
 
 use self::attached::Attached;
-use self::detached::{Followers, follow, tell_accepted};
+use self::detached::{Followers, follow, tell_accepted, tell_if_queued};
 use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::forward::Ports;
@@ -201,6 +201,9 @@ pub(super) async fn run(
             tell_accepted(&ready.submit, &job, printer);
         }
         followers.start(&job.id, globals, client, printer).await?;
+        if !quiet && !printer.json {
+            tell_if_queued(&job, client, printer).await;
+        }
         return printer.value(&job, |job| job.id.clone());
     }
     let Followers { files, ports, edits } = followers;

@@ -146,8 +146,13 @@ const OPTIONS: &[(&str, &str, &str)] = &[
     (SUBMITTING, "--pip --with --packages", PACKAGES),
     (
         SUBMITTING,
-        "--conda --venv --python",
+        "--conda --venv",
         "activate the environment and add --auto, or name its file with --deps environment.yml",
+    ),
+    (
+        SUBMITTING,
+        "--python --python-version",
+        "write the version of Python, e.g. 3.12, into the project's file .python-version",
     ),
     (SUBMITTING, "--docker --container", "to run the command in a container, use --image IMAGE"),
     (
@@ -191,6 +196,7 @@ const OPTIONS: &[(&str, &str, &str)] = &[
         "put the command at the end: gpuvine run sh -c 'COMMAND'",
     ),
     ("logs", "--lines --last", "for the last lines, use -n N"),
+    ("logs", "-p --previous", "for the output of an earlier attempt, use --attempt N"),
     ("jobs", "-w --watch -f --follow -i", "to watch the jobs, use `gpuvine top`"),
     ("jobs", "--me --mine", "leave it out: `gpuvine jobs` lists your jobs"),
     ("jobs", "--running --pending --waiting --status", "use --state running, or --state waiting"),
@@ -210,8 +216,8 @@ const OPTIONS: &[(&str, &str, &str)] = &[
     ("*", "--format --output-format", "for output that programs read, use --json"),
     (
         "jobs nodes gpus status show why usage services",
-        "-o --output",
-        "for output that programs read, use --json",
+        "-o --output --wide",
+        "for all columns, pipe the output, e.g. into `less -S`; for programs, use --json",
     ),
 ];
 
@@ -262,6 +268,7 @@ pub(super) fn hints(words: &[&str]) -> Vec<String> {
                 printable(node)
             )];
         }
+        ["get" | "describe", "job" | "jobs" | "pod" | "pods", _, ..] => (COMMANDS, &"describe"),
         ["get" | "list" | "describe", noun, ..] if LISTS.iter().any(|row| has(row.0, noun)) => {
             (LISTS, noun)
         }

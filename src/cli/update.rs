@@ -6,7 +6,7 @@ use super::output::Printer;
 use crate::api::client::{Client, ClientError};
 use crate::client::history::advice;
 use crate::client::job::PRIORITIES;
-use crate::client::job::time_limit::duration;
+use crate::client::job::time_limit::TimeOption;
 use crate::client::progress::{Progress as _, Question};
 use crate::model::change::JobChange;
 
@@ -23,8 +23,8 @@ pub(crate) struct Args {
 #[group(required = true, multiple = true)]
 struct Values {
     /// The time limit, counted from the start of the job, e.g. 12h; 0 for none
-    #[arg(short, long, value_parser = duration, value_name = "TIME")]
-    time: Option<u64>,
+    #[arg(short, long, value_name = "TIME")]
+    time: Option<TimeOption>,
     /// Jobs with a higher priority come first; from -20 to 20
     #[arg(long, allow_negative_numbers = true, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(i8).range(PRIORITIES))]
@@ -50,6 +50,8 @@ pub(crate) async fn update(
     printer: &Printer,
 ) -> Result<Exit, Failure> {
     let Values { time, priority, name, at_once } = args.values;
+    time.and_then(TimeOption::reading).inspect(|reading| printer.message(reading));
+    let time = time.map(|time| time.secs);
     if let Some(secs) = time
         && printer.can_ask()
         && !confirm_limit(&args.jobs, secs, client, printer).await

@@ -5,6 +5,7 @@ use std::path::Path;
 use futures::future::{join_all, select_all, try_join_all};
 
 use super::exit::{Exit, Failure};
+use super::latest::named_or_latest;
 use super::output::Printer;
 use super::{usage, why};
 use crate::api::client::{Client, ClientError, RESTARTS_WITHIN};
@@ -38,8 +39,8 @@ const OUTPUT_WITHIN: Duration = Duration::from_mins(30);
     after_help = "Examples:\n  gpuvine wait llama && gpuvine run -- python evaluate.py\n  gpuvine wait --any --timeout 5m small large\n\nThe exit code is that of the job. For several jobs it is 1 if any of them did not succeed. After --timeout it is 75."
 )]
 pub(crate) struct Args {
-    /// The jobs: their names, numbers, or the starts of their ids
-    #[arg(required = true, value_name = "JOB")]
+    /// The jobs: their names, numbers, or the starts of their ids [default: your latest job]
+    #[arg(value_name = "JOB")]
     jobs: Vec<String>,
     /// Print only how the jobs have ended, and which of their files are not here
     #[arg(short, long)]
@@ -52,8 +53,15 @@ pub(crate) struct Args {
     timeout: Option<Duration>,
 }
 
-pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
+pub(crate) async fn run(
+    mut args: Args,
+    client: &Client,
+    printer: &Printer,
+) -> Result<Exit, Failure> {
     let give_up_at = args.timeout.map(|limit| clock::now() + limit);
+    if args.jobs.is_empty() {
+        args.jobs.push(named_or_latest(None, client, printer).await?);
+    }
     tokio::select! {
         exit = Box::pin(wait_and_tell(&args, give_up_at, client, printer)) => exit,
         () = clock::sleep_until(give_up_at.map(|at| at + TOLD_WITHIN)) => Ok(timed_out(printer)),
@@ -158,7 +166,7 @@ async fn ends<'a>(
         Box::pin(async move { end_of(client, home, job).await.map(|job| (typed, job)) })
     });
     if args.any {
-        // The command line has at least one job.
+        // There is at least one job.
         return Ok(vec![select_all(waits).await.0?]);
     }
     join_all(waits).await.into_iter().collect()

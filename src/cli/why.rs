@@ -10,6 +10,7 @@ use super::stderr;
 use crate::api::client::Client;
 use crate::api::{JobReason, JobStatus, JobView, messages};
 use crate::client::failure::Diagnosis;
+use crate::client::when::with_local_times;
 use crate::model::text::printable;
 
 /// Most jobs whose output one command reads.
@@ -42,9 +43,10 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
 
     let diagnosed = Diagnosed { answer: &why, diagnosis: Diagnosis::of(&why.job, client).await };
     let Diagnosed { diagnosis, .. } = &diagnosed;
+    let text = in_lines(&with_local_times(&printable(&why.why)));
     let exit = printer.value(&diagnosed, |_| match diagnosis.error_line(&why.job) {
-        Some(line) => format!("{}\nlast error line: {}", printable(&why.why), printable(&line)),
-        None => printable(&why.why),
+        Some(line) => format!("{text}\nlast error line: {}", printable(&line)),
+        None => text,
     })?;
     if !printer.json
         && let Some(hint) = &diagnosis.hint
@@ -52,6 +54,21 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         stderr::hint(hint);
     }
     Ok(exit)
+}
+
+/// If other jobs are in the way, gives each cause and each of those jobs a line of its own.
+fn in_lines(why: &str) -> String {
+    const HOLDER: &str = ", job ";
+
+    let has_holders = why.starts_with("waits for ") && why.contains(HOLDER);
+    let Some((need, causes)) = why.split_once(": ").filter(|_| has_holders) else {
+        return why.to_owned();
+    };
+    let lines = causes.split("; ").map(|cause| match cause.split_once(HOLDER) {
+        Some((node, holders)) => format!("\n  {node}\n    job {}", holders.replace(", ", "\n    ")),
+        None => format!("\n  {cause}"),
+    });
+    format!("{need}:{}", lines.collect::<String>())
 }
 
 /// Adds a diagnosis to the first jobs that have not succeeded.

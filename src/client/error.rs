@@ -49,6 +49,11 @@ impl From<ClientError> for Error {
         match error {
             ClientError::Api(error) => error.into(),
             ClientError::ConnectionFailed(_) => Self::because(Code::ConnectionLost, error),
+            ClientError::Unreachable { ref socket, .. } if is_hidden_from_job(socket) => {
+                let told = "this command runs inside a job, and a job cannot use the daemon";
+                Self { kind: ErrorKind::Unreachable, error: Code::DaemonUnreachable.error(told) }
+                    .hint("run it outside of the job; `exit` ends the shell of a job")
+            }
             // The permissions of a file give EACCES. EPERM comes from a filter of system calls.
             ClientError::Unreachable { ref socket, ref source }
                 if Errno::from_io_error(source) == Some(Errno::PERM) =>
@@ -98,6 +103,12 @@ impl From<ClientError> for Error {
             }
         }
     }
+}
+
+/// Whether this process belongs to a job, and has not been given a socket.
+fn is_hidden_from_job(socket: &Path) -> bool {
+    std::env::var_os("GPUVINE_JOB_ID").is_some()
+        && (socket == Path::new(SYSTEM_SOCKET) || is_before_setup(socket))
 }
 
 /// Whether this is the user's default socket, and no daemon has ever run in the default folder.

@@ -2,6 +2,7 @@
 
 pub(crate) mod error_line;
 mod gpu_memory;
+mod missing_program;
 
 use serde::Serialize;
 use tokio::time::timeout;
@@ -63,7 +64,9 @@ impl Diagnosis {
         } else {
             let output: Vec<String> = lines.iter().map(Line::plain).collect();
             let output = output.join("\n");
-            differences::hint(job, &output).or_else(|| differences::slurm_hint(job, &output))
+            differences::hint(job, &output)
+                .or_else(|| differences::slurm_hint(job, &output))
+                .or_else(|| missing_program::hint(&task, &output))
         };
         let last_error_of = last_error.as_ref().and(part);
         let last_error = last_error.map(|error| error.to_string());

@@ -23,7 +23,7 @@ pub(crate) use self::merge::{Merge, merge_fields};
 use self::notify::NotifyOptions;
 use self::output::OutputOptions;
 use self::processes::Shares;
-use self::time_limit::{duration, restart_on, warning};
+use self::time_limit::{TimeOption, restart_on, warning};
 use super::history::Submission;
 use super::when;
 use crate::api::{ExpectedEnd, SubmitAfter};
@@ -131,8 +131,8 @@ pub(crate) struct JobOptions {
     pub(crate) mem: Option<u64>,
     /// Time limit: 12h, 90m, or as in Slurm 90 (minutes), 1:30:00, 2-12:00 (days-hours:minutes); 0
     /// for no limit
-    #[arg(short, long, value_parser = duration, value_name = "TIME")]
-    pub(crate) time: Option<u64>,
+    #[arg(short, long, value_name = "TIME")]
+    pub(crate) time: Option<TimeOption>,
     /// Send a signal this many seconds before the time limit, e.g. USR1@90 [default: 60 seconds];
     /// B:USR1@90 sends it only to the command itself, not to its children
     #[arg(long, value_parser = warning, value_name = "SIGNAL[@SECONDS]")]
@@ -180,7 +180,7 @@ pub(crate) struct JobOptions {
     #[arg(long, allow_negative_numbers = true, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(i8).range(PRIORITIES))]
     pub(crate) priority: Option<i8>,
-    /// Name of the job [default: the command]
+    /// Name of the job [default: the name of its program, e.g. python]
     #[arg(short = 'J', long, alias = "job-name", value_name = "NAME")]
     pub(crate) name: Option<String>,
     /// Working directory on the node; a relative path starts at the current directory here

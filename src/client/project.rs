@@ -192,7 +192,7 @@ pub(super) const NO_PROJECT: &str = "nothing is sent from a directory like /tmp 
 pub(super) fn tell_unsent(args: &JobOptions, progress: &dyn Progress) {
     let is_here = |word: &&OsString| {
         let path = Path::new(word);
-        path.is_relative() && path.is_file()
+        path.is_relative() && path.is_file() && !args.data.iter().any(|data| path.ends_with(data))
     };
     let named = args.command.iter().skip(1).find(is_here);
     if let Some(file) = named.filter(|_| args.sends_project()) {

@@ -14,7 +14,7 @@ use std::str::FromStr;
 
 use self::getopt::Given;
 use super::job::output::{OpenMode, pattern};
-use super::job::time_limit::{duration, grace, warning};
+use super::job::time_limit::{TimeOption, duration, grace, warning};
 use super::job::{JobOptions, awaited};
 use super::when;
 use crate::model::filter::{Comparison, Filter, Text};
@@ -167,7 +167,7 @@ impl SlurmOptions {
             "output" => job.files.output = Some(file()?),
             "pty" => job.tty = true,
             "signal" => job.signal = Some(warning(value)?),
-            "time" => job.time = Some(time_limit(value)?),
+            "time" => job.time = Some(TimeOption::exact(time_limit(value)?)),
             "immediate" => _ = patience(value)?,
             name => return refusal(name, value).map_or(Ok(false), |why| Err(why.into())),
         }

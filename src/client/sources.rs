@@ -6,6 +6,7 @@ mod first_word;
 mod gpu_packages;
 mod interpreter;
 pub(crate) mod job_file;
+mod named_script;
 mod script;
 mod usual;
 
@@ -64,6 +65,7 @@ pub(crate) fn complete(
         if has_own_environment { interpreter::leave_environment(&mut typed.command) } else { None };
     let mut options = usual;
     options.merge(typed.clone());
+    named_script::check(&options)?;
     first_word::check(&options)?;
     let starts_steps = steps::are_started_by(
         &options.command,
@@ -112,6 +114,8 @@ pub(crate) fn complete(
             options.command = script.command(options.command);
         }
         None => {
+            let is_sent_alone = project.is_none() && named_script::send_alone(&mut options);
+            let is_sent = is_sent || is_sent_alone && only_here;
             let name = Path::new(&first).file_name().unwrap_or_default();
             if !quiet && (is_sent || name.as_bytes().starts_with(b"python")) {
                 misplaced(&options).inspect(|hint| progress.message(hint));

@@ -36,6 +36,25 @@ pub(crate) fn local_text(time: WallTime) -> String {
     format!("{} {:02}:{:02}:{:02}", time.date(), time.hour(), time.minute(), time.second())
 }
 
+/// Rewrites the times in a daemon's text, which are in UTC, as [`local_text`].
+pub(crate) fn with_local_times(text: &str) -> String {
+    rewrite_times(text, local_text)
+}
+
+/// Rewrites each word of a text that is a time in UTC.
+pub(crate) fn rewrite_times(text: &str, write: fn(WallTime) -> String) -> String {
+    let words = text.split(' ').map(|word| match split_time(word) {
+        Some((time, punctuation)) => write(time) + punctuation,
+        None => word.to_owned(),
+    });
+    words.collect::<Vec<_>>().join(" ")
+}
+
+fn split_time(word: &str) -> Option<(WallTime, &str)> {
+    let (time, rest) = word.split_at(word.find('Z')? + 1);
+    Some((time.parse().ok().filter(|_| !rest.contains(char::is_alphanumeric))?, rest))
+}
+
 /// The part of a text that may be a duration. Slurm writes `now-2hours`.
 fn span(text: &str, is_past: bool) -> &str {
     text.trim().trim_start_matches("now").trim_start_matches(if is_past { '-' } else { '+' })

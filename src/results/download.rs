@@ -27,6 +27,7 @@ use crate::model::compat::features::Release;
 use crate::model::compat::sentences::Sentence;
 use crate::model::id::split_element;
 use crate::model::results::{Results, Wanted};
+use crate::model::shell_command::ShellCommand;
 use crate::model::text::printable;
 
 /// More bytes are not read for a listing. They may be a file with holes.
@@ -98,7 +99,10 @@ impl Download {
             let root = results.root.display();
             Error::usage(match error.kind() {
                 std::io::ErrorKind::NotFound => {
-                    format!("{root} is gone; use `gpuvine pull` in another directory")
+                    // A job that is not submitted yet has no id.
+                    let id = if job.id.is_empty() { "JOB" } else { &job.id };
+                    let pull = ShellCommand::new("gpuvine pull").arg(id);
+                    format!("{root} was moved or deleted; run this in another directory: {pull}")
                 }
                 _ => format!("cannot write results to {root}: {error}"),
             })

@@ -212,7 +212,7 @@ async fn elements_that_fail_start_again_and_know_their_attempt() {
     let output = gpuvine(alpha, &line, b"").await;
     assert_eq!(code(&output), 0, "{}", text(&output.stderr));
     let waited = gpuvine(alpha, &["wait", "sweep"], b"").await;
-    let told = "19 succeeded, 1 failed: 9 (exit code 1)";
+    let told = "19 succeeded, 1 failed: element 9 (exit code 1)";
     assert!(text(&waited.stdout).contains(told), "{}", text(&waited.stdout));
     for index in 0..20 {
         let attempts = std::fs::read_to_string(format!("{folder}/{index}")).unwrap();

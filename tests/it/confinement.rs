@@ -344,7 +344,7 @@ async fn cpus_are_kept_for_the_jobs_that_ask_for_them() {
     assert!(reason.starts_with(lack), "{reason}");
     let why = alpha.output(&["why", "second"]).await.unwrap();
     assert!(
-        why.starts_with("waits for 1 GPU and 1 CPU: alpha has 1 of 2 GPUs free, 0 CPUs"),
+        why.starts_with("waits for 1 GPU and 1 CPU:\n  alpha has 1 of 2 GPUs free, 0 CPUs"),
         "{why}"
     );
     // Jobs that ask for none do not wait.

@@ -77,11 +77,11 @@ async fn a_job_begins_when_its_user_said() {
     let alpha = mesh.node("alpha").unwrap();
     let far = ["submit", "--begin", "2099-01-01T03:00Z", "--name", "far", "--", "true"];
     let printed = gpuvine(alpha, &far, b"").await;
-    assert!(text(&printed.stderr).contains("accepted; not before 2099-01-01T03:00:00Z"));
+    assert!(text(&printed.stderr).contains("accepted; not before 2099-01-01 03:00:00"));
     let past = ["submit", "--begin", "2001-01-01", "--name", "past", "--", "true"];
     let printed = text(&gpuvine(alpha, &past, b"").await.stderr);
     assert!(
-        printed.contains("--begin: 2001-01-01T") && printed.contains("has passed"),
+        printed.contains("--begin: 2001-01-01 ") && printed.contains("has passed"),
         "{printed}"
     );
     assert_eq!(code(&gpuvine(alpha, &["wait", "past"], b"").await), 0);
@@ -93,7 +93,7 @@ async fn a_job_begins_when_its_user_said() {
     assert_eq!(code(&gpuvine(alpha, &["wait", "soon"], b"").await), 0);
     assert!(begun.elapsed().as_secs() >= 2);
     let why = text(&gpuvine(alpha, &["why", "far"], b"").await.stdout);
-    assert_eq!(why, "waits: may not start before 2099-01-01T03:00:00Z\n");
+    assert_eq!(why, "waits: may not start before 2099-01-01 03:00:00\n");
     mesh.stop().await.unwrap();
 }
 

@@ -159,7 +159,7 @@ async fn a_detached_job_waits_runs_and_keeps_the_output_of_each_rank() {
     };
     gamma.until("the job waits for the second node", waits).await.unwrap();
     let why = text(&gpuvine(gamma, &["why", "train"], b"").await.stdout);
-    assert!(why.starts_with("waits for 2 nodes with 1 GPU each: "), "{why}");
+    assert!(why.starts_with("waits for 2 nodes with 1 GPU each:"), "{why}");
     let listed = text(&gpuvine(gamma, &["jobs"], b"").await.stdout);
     assert!(listed.contains("2x1"), "{listed}");
     gpuvine(gamma, &["cancel", text(&busy.stdout).trim()], b"").await;

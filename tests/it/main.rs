@@ -41,6 +41,7 @@ mod failover;
 mod failures;
 mod faults;
 mod files;
+mod first_day;
 mod first_use;
 mod floods;
 mod gangs;

@@ -112,7 +112,8 @@ async fn a_harmed_run_is_repeated_alone_and_a_failure_of_its_own_is_not() {
     lab.until("gpuvine why mixed", "a repeated run waits for a GPU of its own").await;
     let script =
         "touch $at/go; fails gpuvine wait mixed; gpuvine logs mixed.1; cat sweeps/*/*/done*";
-    let told = ["2 succeeded, 1 failed: 2 (exit code 1); 1 run repeated alone", "GPU to itself"];
+    let told =
+        ["2 succeeded, 1 failed: element 2 (exit code 1); 1 run repeated alone", "GPU to itself"];
     lab.prints(script, &[told[0], told[1], "done\ndone\n"]).await;
     lab.desk.mesh.stop().await.unwrap();
 }

@@ -72,7 +72,7 @@ async fn three_jobs_share_a_gpu_and_a_fourth_waits_until_one_has_ended() {
     for name in ["share-1", "share-2", "share-3", "share-4"] {
         submit(alpha, name, &SHARE).await;
     }
-    until(alpha, &["why", "share-4"], "with 24 GiB free for sharing: alpha has 0 of 1 GPU free")
+    until(alpha, &["why", "share-4"], "with 24 GiB free for sharing:\n  alpha has 0 of 1 GPU free")
         .await;
     submit(alpha, "whole", &[]).await;
     until(alpha, &["why", "whole"], "alpha has 0 of 1 GPU free").await;

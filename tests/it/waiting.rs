@@ -75,8 +75,8 @@ async fn a_waiting_job_knows_who_has_its_gpus() {
         .unwrap();
     let why = text(&gpuvine(beta, &["why", &id], b"").await.stdout);
     let expected = format!(
-        "waits for 2 GPUs on one node: alpha has 1 of 2 GPUs free, job {holder} (counter) of {owner} \
-         holds 1 GPU; no GPUs reserved yet\n"
+        "waits for 2 GPUs on one node:\n  alpha has 1 of 2 GPUs free\n    job {holder} (counter) of \
+         {owner} holds 1 GPU\n  no GPUs reserved yet\n"
     );
     assert_eq!(why, expected);
     let json = gpuvine(beta, &["why", "--json", &id], b"").await.stdout;

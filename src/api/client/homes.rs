@@ -260,8 +260,12 @@ impl Client {
             }
             Ok(job) => (vec![(self.clone(), job)], None),
             Err(ClientError::Api(error)) if error.is(Code::NoSuchJob) => (Vec::new(), Some(error)),
+            Err(ClientError::Api(error)) if self.has_only_ids_like(text, &error).await => {
+                (Vec::new(), Some(error))
+            }
             Err(error) => return Err(error),
         };
+        let mut several_ids = unknown.clone().filter(|error| error.is(Code::AmbiguousJob));
         let own = found.first().cloned();
         let mut missing = Vec::new();
         let answers = loop {
@@ -278,6 +282,9 @@ impl Client {
                 // A server is also the home of other users' jobs.
                 Err(ClientError::Api(error))
                     if error.is(Code::NoSuchJob) || error.is(Code::NotYours) => {}
+                Err(ClientError::Api(error)) if client.has_only_ids_like(text, &error).await => {
+                    several_ids = Some(error);
+                }
                 Err(ClientError::Api(error))
                     if error.is(Code::AmbiguousJob) || error.is(Code::NoSuchElement) =>
                 {
@@ -294,6 +301,8 @@ impl Client {
             found.retain(|(_, job)| has_name(job));
         } else if found.iter().any(|(_, job)| is_named(job)) {
             found.retain(|(_, job)| is_named(job));
+        } else if let Some(error) = several_ids {
+            return Err(error.into());
         }
         if found.iter().any(|(_, job)| !is_named(job) || !job.state.is_ended()) {
             found.retain(|(_, job)| !is_named(job) || !job.state.is_ended());
@@ -321,6 +330,15 @@ impl Client {
             Code::NoAnswer.error(message)
         }
         .into())
+    }
+
+    /// Whether this home has refused a text because it begins the ids of several jobs, and is the
+    /// name of none. Another home may then have a job with that name.
+    async fn has_only_ids_like(&self, text: &str, error: &ApiError) -> bool {
+        let name = split_element(text).map_or(text, |(array, _)| array);
+        let is_named = |job: &JobView| job.name == name || job.runs_script(name);
+        error.is(Code::AmbiguousJob)
+            && self.own_jobs().await.is_ok_and(|jobs| !jobs.iter().any(is_named))
     }
 
     /// Asks the other nodes whose memberships name the same user as that of this node. If one of

@@ -4,7 +4,7 @@ use super::{NAMED_MAX, exit_status};
 use crate::core::node::snapshot::ArraySnapshot;
 use crate::model::array::Indexes;
 
-/// For example `90 waiting, 4 running, 3 succeeded, 3 failed: 17-18 (exit code 3), 20 (node lost)`.
+/// For example `4 running, 3 succeeded, 3 failed: elements 17-18 (exit code 3), 20 (node lost)`.
 /// `never_ran` says what became of those that never ran.
 pub(super) fn progress(array: &ArraySnapshot, never_ran: &str) -> String {
     let counts = [
@@ -28,10 +28,11 @@ pub(super) fn progress(array: &ArraySnapshot, never_ran: &str) -> String {
             parts.push(format!("{} ({})", ranges.join(","), exit_status(*status)));
         }
     }
+    let elements = if array.failed == 1 { "element" } else { "elements" };
     match unnamed {
         _ if parts.is_empty() => counts,
-        0 => format!("{counts}: {}", parts.join(", ")),
-        more => format!("{counts}: {} and {more} more", parts.join(", ")),
+        0 => format!("{counts}: {elements} {}", parts.join(", ")),
+        more => format!("{counts}: {elements} {} and {more} more", parts.join(", ")),
     }
 }
 
@@ -63,13 +64,13 @@ mod tests {
         (array.waiting, array.running, array.failed) = (0, 0, 94);
         assert_eq!(
             progress(&array, "cancelled"),
-            "6 succeeded, 94 failed: 10-19,30,32,34 (exit code 3), 40-41 (node lost) and 79 more"
+            "6 succeeded, 94 failed: elements 10-19,30,32,34 (exit code 3), 40-41 (node lost) and 79 more"
         );
         array.failures.truncate(1);
         array.failed = 13;
         assert_eq!(
             progress(&array, "cancelled"),
-            "6 succeeded, 13 failed: 10-19,30,32,34 (exit code 3)"
+            "6 succeeded, 13 failed: elements 10-19,30,32,34 (exit code 3)"
         );
     }
 }

@@ -1,10 +1,11 @@
 //! Follows a detached job in the background, and tells its user what happens next.
 
 use humantime::format_duration;
+use tokio::time::{sleep, timeout};
 
 use super::{View, output_files};
 use crate::api::client::Client;
-use crate::api::{JobView, Submit};
+use crate::api::{JobReason, JobStatus, JobView, Submit};
 use crate::cli::args::Globals;
 use crate::cli::exit::Failure;
 use crate::cli::forward::{self, Ports};
@@ -12,10 +13,15 @@ use crate::cli::output::Printer;
 use crate::cli::sync::Following;
 use crate::client::job::JobOptions;
 use crate::client::job::output::OutputOptions;
+use crate::client::when::with_local_times;
 use crate::model::array::{Array, Indexes};
 use crate::model::sweep::Sweep;
 use crate::model::text::printable;
 use crate::model::time::Duration;
+
+/// How long `submit` waits for the controller's first answer, and how often it asks for it.
+const ANSWERED_WITHIN: Duration = Duration::from_millis(300);
+const ASKED_EVERY: Duration = Duration::from_millis(2);
 
 /// What this machine does for a job while that runs.
 pub(in crate::cli) struct Followers {
@@ -80,7 +86,8 @@ pub(in crate::cli) fn tell_accepted(submit: &Submit, job: &JobView, printer: &Pr
         .or_else(|| Some(submit.time_limit?.secs))
         .map(Duration::from_secs);
     let limit = limit.map(|limit| format!("; time limit {}", format_duration(limit)));
-    let begin = submit.begin.as_ref().map(|begin| format!("; not before {begin}"));
+    let begin =
+        submit.begin.as_ref().map(|begin| format!("; not before {}", with_local_times(begin)));
     let held = submit.held.then(|| format!("; held until `gpuvine release {}`", job.id));
     let is_plain = submit.gpu_model.is_none() && submit.gpu_memory_bytes.is_none();
     let shared = if submit.shared { " --share" } else { "" };
@@ -118,6 +125,30 @@ pub(in crate::cli) fn tell_accepted(submit: &Submit, job: &JobView, printer: &Pr
             "keep this machine running until the job has started: copies of a job need three \
              nodes that are yours, or that were invited without --user",
         );
+    }
+}
+
+/// Tells the user if a job that was just accepted has to wait for other jobs or for a node.
+pub(in crate::cli) async fn tell_if_queued(job: &JobView, client: &Client, printer: &Printer) {
+    let client = client.clone().tell(|_| ());
+    let answered = async {
+        let mut job = job.clone();
+        while job.state == JobStatus::Waiting
+            && matches!(job.cause, None | Some(JobReason::NoController | JobReason::NotStored))
+        {
+            sleep(ASKED_EVERY).await;
+            (_, job) = client.find(&job.id).await.ok()?;
+        }
+        Some(job)
+    };
+    let Ok(Some(job)) = timeout(ANSWERED_WITHIN, Box::pin(answered)).await else { return };
+
+    let is_wanted = matches!(
+        job.cause,
+        Some(JobReason::After { .. } | JobReason::Held | JobReason::NotBefore { .. })
+    );
+    if let Some(reason) = job.reason.filter(|_| job.state == JobStatus::Waiting && !is_wanted) {
+        printer.message(&format!("it waits: {}", with_local_times(&reason)));
     }
 }
 

@@ -254,7 +254,7 @@ fn options_come_from_the_line_then_the_job_file_then_the_script() {
 
     let args = complete(&["--file", &file, "--gpus", "3", "-e", "A=d"]).unwrap().options;
     assert_eq!(args.gpus.unwrap().count, 3);
-    assert_eq!((args.time, args.name.as_deref()), (Some(120), Some("script")));
+    assert_eq!((args.time.unwrap().secs, args.name.as_deref()), (120, Some("script")));
     assert!(!args.detach && args.files.is_some());
     assert_eq!(args.after.len(), 2);
     assert!(args.env.ends_with(&["A=b c", "N=3", "A=d"].map(OsString::from)));
@@ -267,7 +267,7 @@ fn options_come_from_the_line_then_the_job_file_then_the_script() {
         (2, None, ["env", "--gpus"].map(OsString::from).into())
     );
     let args = complete(&[&script, "-t", "5"]).unwrap().options;
-    assert_eq!((args.time, args.command[5..].len()), (Some(60), 2));
+    assert_eq!((args.time.unwrap().secs, args.command[5..].len()), (60, 2));
 }
 
 /// As in Slurm, a script may name a signal that it never gets.

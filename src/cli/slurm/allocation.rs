@@ -88,7 +88,9 @@ pub(in crate::cli) async fn resolve(job: &mut Job, client: &Client) -> Result<()
     }
     if job.setup.is_slurm {
         // Slurm counts time limits in whole minutes.
-        job.options.time = job.options.time.map(|secs| secs.next_multiple_of(60));
+        if let Some(time) = &mut job.options.time {
+            time.secs = time.secs.next_multiple_of(60);
+        }
         choose_partition(&mut job.options, &job.details.partition, client).await?;
     }
     lay_out(job)?;

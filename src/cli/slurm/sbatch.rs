@@ -157,7 +157,7 @@ async fn describe(
             let files = std::mem::take(&mut job.options.files);
             if !job.is_test {
                 // This creates missing directories. One that cannot be written may be on the node.
-                let _ = files.check();
+                let _ = files.create_folders();
             }
         }
         Some(why) if context.client.is_of_task() => {

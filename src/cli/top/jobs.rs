@@ -13,7 +13,9 @@ use crate::api::mesh::{JobPage, MeshJob};
 use crate::api::{JobReason, JobStatus, JobView};
 use crate::cli::jobs;
 use crate::cli::usage::span;
+use crate::client::when;
 use crate::clock;
+use crate::model::time::WallTime;
 
 /// In a narrower queue, the reason of a job has a line of its own.
 const REASON_BESIDE_FROM: u16 = 150;
@@ -218,17 +220,15 @@ pub(super) fn draw(buffer: &mut Buffer, mut area: Rect, state: &mut State, pane:
 /// Why a job waits or has failed, with local times in the place of the daemon's UTC.
 pub(super) fn reason(job: &JobView) -> Option<String> {
     let reason = job.reason.as_deref().filter(|_| job.state != JobStatus::Succeeded)?;
-    let words = reason.split(' ').map(|word| local_time(word).unwrap_or_else(|| word.into()));
-    Some(words.collect::<Vec<_>>().join(" "))
+    Some(when::rewrite_times(reason, short_time))
 }
 
-/// Converts a word that begins with a time in UTC. The date of today is left out.
-fn local_time(word: &str) -> Option<String> {
-    let (time, rest) = word.split_at(word.find('Z')? + 1);
-    let time = clock::local(time.parse().ok()?);
+/// A local time. The date of today is left out.
+fn short_time(time: WallTime) -> String {
+    let time = clock::local(time);
     let is_today = time.date() == clock::local(clock::wall()).date();
     let date = if is_today { String::new() } else { format!("{} ", time.date()) };
-    Some(format!("{date}{:02}:{:02}{rest}", time.hour(), time.minute()))
+    format!("{date}{:02}:{:02}", time.hour(), time.minute())
 }
 
 /// Why a job waits or has failed, or what is unusual about it.

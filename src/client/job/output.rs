@@ -7,6 +7,8 @@ use std::path::Path;
 use super::merge_fields;
 use crate::api::JobView;
 use crate::client::Error;
+use crate::fs::kinds::is_weights;
+use crate::model::shell_command::ShellCommand;
 use crate::slurm::patterns::{NO_INDEX, Piece, pieces};
 
 // Which files the user wants. No documentation: clap would show it as that of the command.
@@ -61,9 +63,22 @@ impl OutputOptions {
         Self { output: rename(&self.output), error: rename(&self.error), ..*self }
     }
 
+    /// A warning if the value of `--output` looks like one of `--out`, such as `runs` or `model.pt`.
+    pub(crate) fn mistaken_for_results(&self) -> Option<String> {
+        let text = self.output.as_deref()?;
+        let path = Path::new(text);
+        let is_for_output = ["%", "log", "std", "/dev/"].iter().any(|sign| text.contains(sign));
+        let is_like_results = path.extension().is_none() || is_weights(text.as_bytes());
+
+        (is_like_results && !is_for_output || path.is_dir()).then(|| {
+            let option = ShellCommand::new("--out").arg(text);
+            format!("-o writes what the job prints to the file {text}; for its results: {option}")
+        })
+    }
+
     /// Creates the folders whose names are known, so that a mistake is noticed before the job waits
     /// and runs.
-    pub(crate) fn check(&self) -> Result<(), Error> {
+    pub(crate) fn create_folders(&self) -> Result<(), Error> {
         for path in [&self.output, &self.error].into_iter().flatten().map(Path::new) {
             let folder = path.parent().filter(|folder| !folder.to_string_lossy().contains('%'));
             let Some(folder) = folder else { continue };

@@ -87,7 +87,7 @@ impl Job {
             contact_limit: args.restart_on,
             image: args.image.map(|name| Image { name, shm_bytes: args.shm_size }),
             directory: std::env::current_dir().ok().map(|it| it.to_string_lossy().into_owned()),
-            time_limit: time_limit::limit(args.time, args.signal)?,
+            time_limit: time_limit::limit(args.time.map(|time| time.secs), args.signal)?,
             priority: args.priority.unwrap_or_default(),
             notify: args.notifications.chosen()?,
             details,

@@ -1,9 +1,12 @@
 //! Parses `--time` and `--signal`, in the notation of Slurm.
 
+use std::str::FromStr;
+
 use crate::client::Error;
 use crate::model::contact::ContactLimit;
 use crate::model::task::{TimeLimit, Warning};
 use crate::model::terms::GRACE_SECS_MAX;
+use crate::model::time::Duration;
 
 /// Seconds between the signal and the time limit if the user does not say how many, as in Slurm.
 const BEFORE_SECS: u64 = 60;
@@ -22,6 +25,38 @@ const SIGNALS: [(&str, i32); 11] = [
     ("TSTP", 20),
     ("URG", 23),
 ];
+
+/// The value of `--time`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct TimeOption {
+    pub(crate) secs: u64,
+    /// Whether a user who does not know Slurm may have meant another time, as with `3600` or `24:00`.
+    is_unclear: bool,
+}
+
+impl TimeOption {
+    pub(crate) const fn exact(secs: u64) -> Self {
+        Self { secs, is_unclear: false }
+    }
+
+    /// A line that says how an unclear value is read.
+    pub(crate) fn reading(self) -> Option<String> {
+        let time = humantime::format_duration(Duration::from_secs(self.secs));
+        self.is_unclear.then(|| {
+            format!("--time is read as in Slurm: {time}; for another limit, add a unit: 90s, 24h")
+        })
+    }
+}
+
+impl FromStr for TimeOption {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let secs = duration(text)?;
+        let numbers: Option<Vec<u64>> = text.split(':').map(number).collect();
+        Ok(Self { secs, is_unclear: secs > 0 && numbers.is_some_and(|numbers| numbers.len() < 3) })
+    }
+}
 
 /// Parses a duration, and returns its seconds. Numbers without a unit have the meaning that they
 /// have in Slurm: `90` and `24:00` are minutes.
@@ -143,6 +178,13 @@ mod tests {
         for text in ["", "-5", "+5", "1:2:3:4", "1-", "-", "1.5", "1-1-1", "soon", "h", "5x", ":"] {
             assert!(duration(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn only_a_time_that_may_be_misread_is_explained() {
+        let is_explained = |text: &str| text.parse::<TimeOption>().unwrap().reading().is_some();
+        assert!(["3600", "24:00"].into_iter().all(is_explained));
+        assert!(!["0", "1h", "1:30:00", "2-12", "2-12:00"].into_iter().any(is_explained));
     }
 
     #[test]

@@ -15,7 +15,7 @@ use crate::client::Error;
 use crate::content::hash;
 use crate::fs::lexical::normalized;
 use crate::model::cbor;
-use crate::model::data::{ON_NODE, name_at, node_folder};
+use crate::model::data::{DATA_MAX, ON_NODE, name_at, node_folder};
 use crate::model::files::FileHash;
 use crate::model::shell_command::ShellCommand;
 use crate::model::text::printable;
@@ -129,6 +129,15 @@ pub(in crate::client) fn find(
     let current = std::env::current_dir()?;
     let home = std::env::var_os("HOME").and_then(|home| Path::new(&home).canonicalize().ok());
     named.iter().map(|path| find_one(path, &current, home.as_deref(), project)).collect()
+}
+
+/// Refuses a job with too many folders and files of data.
+pub(in crate::client) fn check_count(count: usize) -> Result<(), Error> {
+    if count <= DATA_MAX {
+        return Ok(());
+    }
+    let told = format!("a job can have at most {DATA_MAX} --data, and this one has {count}");
+    Err(Error::usage(told).hint("name a directory above some of them"))
 }
 
 fn find_one(

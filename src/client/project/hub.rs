@@ -76,9 +76,9 @@ pub(in crate::client) async fn take(
         return Ok(HubData::default());
     }
     let other_data = data::find(&options.data, project)?;
-    let Some(spare) = DATA_MAX.checked_sub(other_data.len() + repositories.len()) else {
-        return Err(Error::usage(format!("a job can have at most {DATA_MAX} --data; name fewer")));
-    };
+    let count = other_data.len() + repositories.len();
+    data::check_count(count)?;
+    let spare = DATA_MAX - count;
     let mut all = list(repositories, progress, quiet).await?;
     if options.is_explained {
         for Listed { repository, snapshot, .. } in &mut all {

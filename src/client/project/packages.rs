@@ -265,7 +265,7 @@ pub(in crate::client) fn tell_left_out(
         let (list, skipped) = (list.display(), skipped.join(" or "));
         let told =
             format!("only {list} is installed, not {skipped}; to choose a list: --deps FILE");
-        upload.progress.message(&told);
+        upload.progress.news(&told);
     }
 }
 

@@ -126,10 +126,6 @@ impl Upload<'_> {
             let results = found.results.clone();
             let mut upload = Upload { results: Some(&results), ..self };
             project.check_start(&left_out)?;
-            if found.is_empty() && places.is_empty() && earlier.is_none() {
-                self.tell(project, &Manifest::default(), &Way::Copied(Vec::new()), &left_out);
-                return Ok(Sent::default());
-            }
 
             if !std::mem::replace(&mut has_agreed, true) {
                 self.confirm_checkpoint(&results)?;

@@ -46,7 +46,10 @@ fn options_of_slurm_mean_the_same() {
     assert_eq!(job("--gpus-per-node=a100:4").gpus, gpus("a100:4"));
     assert_eq!((job("-N 2-4").nodes, job("-c 8").cpus), (Some(2), Some(8)));
     assert_eq!((job("--mem=4000").mem, job("--mem=0").mem), (Some(4000 << 20), None));
-    assert_eq!((job("--mem=8GB").mem, job("--time=UNLIMITED").time), (Some(8 << 30), Some(0)));
+    assert_eq!(
+        (job("--mem=8GB").mem, job("--time=UNLIMITED").time.unwrap().secs),
+        (Some(8 << 30), 0)
+    );
     assert_eq!(job("--export=all,PATH,SURELY_NOT_SET,A=b").env, ["PATH", "A=b"]);
     assert_eq!(job("--tasks-per-node 2").ntasks_per_node, "2".parse::<Processes>().ok());
     assert_eq!(job("-x n[1-2],m").exclude, ["n1", "n2", "m"]);

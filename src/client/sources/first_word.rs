@@ -33,6 +33,11 @@ pub(super) fn check(options: &JobOptions) -> Result<(), Error> {
     if let Some(name) = word.strip_prefix(['–', '—']) {
         return Err(refuse("begins with a dash").hint(printable(&format!("type --{name}"))));
     }
+    if word.contains(".py:") {
+        return Err(refuse("is no program").hint(
+            "run the whole script, or call one function with the Python package: `import gpuvine`",
+        ));
+    }
     // A path may exist on the node.
     let is_elsewhere = options.chdir.is_some() || options.project.is_some() || options.no_upload;
     if is_elsewhere && word.contains('/') {

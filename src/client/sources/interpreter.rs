@@ -86,7 +86,7 @@ pub(super) fn warning(command: &[OsString]) -> Option<String> {
     Some(format!("{} {flaw}; if it fails, {SAVE_AGAIN}", printable(&path.to_string_lossy())))
 }
 
-fn is_shell(program: &OsStr) -> bool {
+pub(super) fn is_shell(program: &OsStr) -> bool {
     Path::new(program).file_name().is_some_and(|name| SHELLS.iter().any(|shell| name == *shell))
 }
 

@@ -302,7 +302,7 @@ mod tests {
         );
         let SlurmOptions { job, ignored, .. } = script.unwrap().unwrap().options().unwrap();
         assert_eq!(job.gpus.unwrap().to_string(), "a100:2");
-        assert_eq!((job.time, job.name.as_deref()), (Some(90 * 60), Some("my job")));
+        assert_eq!((job.time.unwrap().secs, job.name.as_deref()), (90 * 60, Some("my job")));
         assert_eq!((job.exclusive, job.mem, ignored[0].name), (true, None, "account"));
     }
 

@@ -10,11 +10,13 @@ use crate::api::{Code, Submit};
 use crate::client::Error;
 use crate::client::history::Submission;
 use crate::client::inference::{self, Consent, Decision, Depth, Observed, Reason, decide, observe};
+use crate::client::job::time_limit::TimeOption;
 use crate::client::job::{Job, JobOptions};
 use crate::client::pipeline::{self, OtherJobs};
 use crate::client::progress::telling;
 use crate::client::project::{self, Project, Scan, data, hub, image, outside, packages};
 use crate::client::start_files::{Named, StartFiles};
+use crate::client::when;
 use crate::clock;
 use crate::model::compat::features::Release;
 use crate::model::compat::task::TaskOptions;
@@ -160,6 +162,7 @@ impl Sender<'_> {
         if let Some(begin) =
             past.filter(|begin| !self.quiet && clock::wall().secs() - begin.secs() > 60)
         {
+            let begin = when::local_text(begin);
             let told = format!("--begin: {begin} has passed, so the job does not wait for it");
             self.progress.message(&told);
         }
@@ -170,8 +173,12 @@ impl Sender<'_> {
         }
         if !self.quiet {
             self.tell_node_as_program(options).await;
+            options.time.and_then(TimeOption::reading).inspect(|told| self.progress.news(told));
         }
-        options.files.check()
+        if !job.is_for_slurm && !job.setup.is_slurm {
+            options.files.mistaken_for_results().inspect(|told| self.progress.news(told));
+        }
+        if options.is_explained { Ok(()) } else { options.files.create_folders() }
     }
 
     /// Says so if a command begins with the name of a node. The job runs all the same, because the
@@ -215,6 +222,7 @@ impl Sender<'_> {
         task.registry_login = Box::pin(self.registry_login(pulled, options)).await?;
         job.details.requirements.image = own_image.as_ref().and_then(image::architecture_of);
         data.extend(own_image);
+        data::check_count(data.len())?;
 
         let results = wanted(options, project.as_ref())?;
         if let Some(project) = &project {

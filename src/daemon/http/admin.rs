@@ -17,7 +17,7 @@ use super::{Api, Parameters, Peer, User, no_such_path};
 use crate::api::NodeStatus;
 use crate::api::admin::{ActView, Ban, Banned, Invite, Invited};
 use crate::api::json::Json;
-use crate::api::{ApiError, Code};
+use crate::api::{ApiError, Code, messages};
 use crate::auth::{Deed, Grantee, Roles, Subject, TICKET_USES_MAX, Ticket};
 use crate::core::node::snapshot::Snapshot;
 use crate::core::policy::{Action, LocalUser};
@@ -46,12 +46,28 @@ impl Api {
         // The disk is not read for a user who may not use the key.
         self.check(&peer.user, Action::Administer { has_mesh_key: true })?;
         let mesh_key = self.administration.mesh_key().await?;
-        self.check(&peer.user, Action::Administer { has_mesh_key: mesh_key.is_some() })?;
+        let administer = Action::Administer { has_mesh_key: mesh_key.is_some() };
+        if let Err(error) = self.check(&peer.user, administer) {
+            return Err(self.with_names_of_admins(error).await);
+        }
         if mesh_key.is_none() && self.ask(Request::IsExpelled).await? {
             let message = "this machine is no admin: it was expelled from the mesh";
             return Err(Code::NotAllowed.error(message));
         }
         self.administration.admin(peer.account().await.unwrap_or_default(), mesh_key)
+    }
+
+    /// Gives the refusal of a machine that is no admin a hint that names the admins.
+    async fn with_names_of_admins(&self, error: ApiError) -> ApiError {
+        let Ok(members) = self.all_members(false).await else { return error };
+        let admins = self.admins();
+        let nodes = members.nodes.into_iter().filter(|(id, _)| admins.contains(id));
+        let names: Vec<String> = nodes.map(|(_, node)| node.report().name.clone()).collect();
+        if names.is_empty() {
+            return error;
+        }
+        let hint = format!("run this on an admin's machine: {}", messages::list(names));
+        ApiError { hints: vec![hint], ..error }
     }
 
     /// Whether the client may ask other nodes as an admin.
