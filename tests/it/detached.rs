@@ -75,7 +75,7 @@ async fn a_held_job_starts_when_it_is_released() {
 async fn a_job_begins_when_its_user_said() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = mesh.node("alpha").unwrap();
-    let far = ["submit", "--begin", "2099-01-01T03:00Z", "--name", "far", "--", "true"];
+    let far = ["submit", "--begin", "2099-01-01T03:00", "--name", "far", "--", "true"];
     let printed = gpuvine(alpha, &far, b"").await;
     assert!(text(&printed.stderr).contains("accepted; not before 2099-01-01 03:00:00"));
     let past = ["submit", "--begin", "2001-01-01", "--name", "past", "--", "true"];
