@@ -529,10 +529,10 @@ const MAY_SLEEP: [&str; 11] = [
     // A simulated user who retries while the daemon restarts.
     "tests/it/support/load.rs",
     // The sleep is the duration of a fault.
-    "tests/it/arrays.rs",
-    "tests/it/faults.rs",
+    "tests/it/jobs/arrays.rs",
+    "tests/it/network/faults.rs",
     // A slow reader.
-    "tests/it/streams.rs",
+    "tests/it/jobs/streams.rs",
     // This file contains the search terms.
     "tests/tidy.rs",
 ];

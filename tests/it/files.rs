@@ -1,5 +1,10 @@
 //! The files of a job travel with it.
 
+mod data;
+mod direct_upload;
+mod git;
+pub(crate) mod inference;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};

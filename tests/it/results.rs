@@ -2,7 +2,9 @@
 
 mod account;
 mod next_job;
+mod pipelines;
 mod rule;
+mod second_run;
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};

@@ -1,9 +1,11 @@
 //! Where `sbatch` runs a script, and as whom. `tests/e2e/slurm` compares the commands with Slurm.
 
+mod steps;
+
 use std::fs;
 
 use crate::files::project;
-use crate::lan::lan;
+use crate::network::lan::lan;
 use crate::support::host::Host;
 use crate::support::lan::Lan;
 use crate::support::{call, code, mesh, text};

@@ -20,7 +20,7 @@ NOT_GENERATED = {
     "it needs a real GPU": "adopt",
     "it makes a mesh of its own": "demo",
     "it only rules out nodes or retries, which other options do too": "--gpu-cap --no-retry-on",
-    "the lab has no temporary nodes; tests/it/temporary.rs has them": "--no-temporary",
+    "the lab has no temporary nodes; tests/it/nodes/temporary.rs has them": "--no-temporary",
     "only gpuvine and its packages start it": "deliver manual ssh-proxy",
     "each command gets it from the generator": "--dir --socket --name",
     "it needs a registry of packages or images": "--deps --refresh --image --entrypoint --shm-size",
@@ -33,7 +33,7 @@ NOT_GENERATED = {
         "--output --error --notify --notify-on --port --service --pass-key"
     ),
     "the services of a plan have no models, and only their owners call them": "--model --paths",
-    "a sweep is an array; tests/it/sweeps.rs checks the places of its runs": "--each",
+    "a sweep is an array; tests/it/jobs/sweeps.rs checks the places of its runs": "--each",
     "it only reads metrics, which the jobs of a plan do not have": "compare",
     "it is another way to write the same options": "--file",
 }

@@ -4,7 +4,7 @@ from playwright.sync_api import expect
 from web_mesh import open_job
 
 # Writes as tqdm does: two bars on stderr, which it clears for each line on stdout. The same script
-# is in `tests/it/top.rs`.
+# is in `tests/it/watching/top.rs`.
 NESTED_BARS = r"""seq -f 'warning %g.' 30 >&2
 for n in 1 2; do
   printf '\r          \r\n\r         \r\033[A' >&2

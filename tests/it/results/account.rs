@@ -3,9 +3,9 @@
 use std::fs;
 
 use super::{gpuvine, read};
-use crate::inference::outside::{give_to_user, users_project};
-use crate::inference::question::in_terminal;
-use crate::isolation::each_kind;
+use crate::files::inference::outside::{give_to_user, users_project};
+use crate::files::inference::question::in_terminal;
+use crate::security::isolation::each_kind;
 use crate::support::desk::Desk;
 use crate::support::{code, lacks, mesh, text};
 
