@@ -77,7 +77,11 @@ impl Jobs {
                     continue;
                 };
                 let mut has_changed = entry.exclude(exclusion);
-                if entry.record.spec.details().requirements != requirements {
+                // A batch lacks the options of its job from which this follows, such as a service.
+                let before = entry.record.spec.details().requirements;
+                let avoids_temporary = before.avoids_temporary || requirements.avoids_temporary;
+                let requirements = Requirements { avoids_temporary, ..requirements };
+                if before != requirements {
                     entry.record.spec.details_mut().requirements = requirements;
                     out.extend((part == job).then(|| Effect::Store(entry.record.clone().into())));
                     has_changed = true;
