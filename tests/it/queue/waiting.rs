@@ -81,7 +81,8 @@ async fn a_waiting_job_knows_who_has_its_gpus() {
     assert_eq!(why, expected);
     let json = gpuvine(beta, &["why", "--json", &id], b"").await.stdout;
     let json: serde_json::Value = serde_json::from_slice(&json).unwrap();
-    assert_eq!(json["why"], why.trim_end());
+    let in_one_line = why.replace(":\n  ", ": ").replace("\n    ", ", ").replace("\n  ", "; ");
+    assert_eq!(json["why"], in_one_line.trim_end());
     assert_eq!(json["candidates"]["nearest"][0]["holders"][0]["job"], *holder);
     counter.stop().await.unwrap();
     assert!(run.wait().await.unwrap().success());

@@ -72,18 +72,10 @@ function panels(latest, signal) {
       : undefined;
   });
   // Without the whole command line, the page shows its beginning.
-  const line = follow(
-    signal,
-    () => [],
-    /** @returns {Promise<{ words: string[] } | null>} */ async (_, signal) =>
-      latest.may_access ? api(jobPath(latest.id, "command"), { signal }) : null,
-  );
-  const commit = follow(
-    signal,
-    () => [],
-    /** @returns {Promise<string | null>} */ async (_, signal) =>
-      latest.may_access ? api(jobPath(latest.id, "commit"), { signal }) : null,
-  );
+  /** @type {{ value?: { words: string[] } | null }} */
+  const line = loadOnce(signal, latest, "command");
+  /** @type {{ value?: string | null }} */
+  const commit = loadOnce(signal, latest, "commit");
   const findings = followFindings(signal, () => latest);
   const hasElements = latest.may_access && !!latest.array && !latest.details?.service;
   const elements = hasElements && elementsCard(signal, () => latest, actions);
@@ -136,6 +128,20 @@ function panels(latest, signal) {
       actions.dialog,
     ];
   };
+}
+
+/**
+ * Loads something about a job that does not change, if the user may read it.
+ * @param {AbortSignal} signal
+ * @param {Job} job
+ * @param {string} what
+ */
+function loadOnce(signal, { id, may_access: mayAccess }, what) {
+  return follow(
+    signal,
+    () => [],
+    async (_, signal) => (mayAccess ? api(jobPath(id, what), { signal }) : null),
+  );
 }
 
 /**
