@@ -60,10 +60,10 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
 fn in_lines(why: &str) -> String {
     const HOLDER: &str = ", job ";
 
-    let has_holders = why.starts_with("waits for ") && why.contains(HOLDER);
-    let Some((need, causes)) = why.split_once(": ").filter(|_| has_holders) else {
+    if !why.starts_with("waits for ") || !why.contains(HOLDER) {
         return why.to_owned();
-    };
+    }
+    let (need, causes) = why.split_once(": ").unwrap_or((why, ""));
     let lines = causes.split("; ").map(|cause| match cause.split_once(HOLDER) {
         Some((node, holders)) => format!("\n  {node}\n    job {}", holders.replace(", ", "\n    ")),
         None => format!("\n  {cause}"),

@@ -52,7 +52,10 @@ pub(crate) fn rewrite_times(text: &str, write: fn(WallTime) -> String) -> String
 
 fn split_time(word: &str) -> Option<(WallTime, &str)> {
     let (time, rest) = word.split_at(word.find('Z')? + 1);
-    Some((time.parse().ok().filter(|_| !rest.contains(char::is_alphanumeric))?, rest))
+    if rest.contains(char::is_alphanumeric) {
+        return None;
+    }
+    Some((time.parse().ok()?, rest))
 }
 
 /// The part of a text that may be a duration. Slurm writes `now-2hours`.

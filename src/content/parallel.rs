@@ -40,8 +40,8 @@ fn map_parts<T: Sync, S: Default, R: Send, E: Send>(
     work: impl Fn(&mut S, usize, &T) -> Result<R, E> + Sync,
 ) -> Result<Vec<R>, E> {
     let mut parts: Vec<_> = (0..).step_by(part).zip(items.chunks(part)).collect();
-    // Files are sent and received from the first to the last. If many are hashed before that and
-    // copied after it from the last to the first, each step begins with files that are still cached.
+    // A transfer goes from the first file to the last. If the hashing before it and the copying
+    // after it go the other way, each step begins with files that are still in the kernel's cache.
     if items.len() > ITEMS_PER_THREAD {
         parts.reverse();
     }

@@ -147,7 +147,10 @@ pub(in crate::cli) async fn tell_if_queued(job: &JobView, client: &Client, print
         job.cause,
         Some(JobReason::After { .. } | JobReason::Held | JobReason::NotBefore { .. })
     );
-    if let Some(reason) = job.reason.filter(|_| job.state == JobStatus::Waiting && !is_wanted) {
+    if job.state == JobStatus::Waiting
+        && !is_wanted
+        && let Some(reason) = job.reason
+    {
         printer.message(&format!("it waits: {}", with_local_times(&reason)));
     }
 }

@@ -24,8 +24,11 @@ const PACKAGES: [(&str, &str); 13] = [
 
 /// `None` if the output names no missing program, or if nothing is known about that program.
 pub(super) fn hint(job: &JobView, output: &str) -> Option<String> {
+    if job.exit_code != Some(NOT_FOUND) {
+        return None;
+    }
     let line = output.lines().rfind(|line| line.ends_with("not found"))?;
-    let program = line.rsplit(": ").nth(1).filter(|_| job.exit_code == Some(NOT_FOUND))?;
+    let program = line.rsplit(": ").nth(1)?;
     let words = &job.command_line.as_ref()?.words;
     let (options, command) = words.split_at(words.iter().position(|word| word == "--")?);
 

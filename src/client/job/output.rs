@@ -63,7 +63,7 @@ impl OutputOptions {
         Self { output: rename(&self.output), error: rename(&self.error), ..*self }
     }
 
-    /// A warning if the value of `--output` looks like one of `--out`, such as `runs` or `model.pt`.
+    /// A warning if the value of `--output` looks like one of `--out`, such as `runs`.
     pub(crate) fn mistaken_for_results(&self) -> Option<String> {
         let text = self.output.as_deref()?;
         let path = Path::new(text);

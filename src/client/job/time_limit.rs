@@ -30,7 +30,7 @@ const SIGNALS: [(&str, i32); 11] = [
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TimeOption {
     pub(crate) secs: u64,
-    /// Whether a user who does not know Slurm may have meant another time, as with `3600` or `24:00`.
+    /// Whether a user who does not know Slurm may have meant another time, as with `24:00`.
     is_unclear: bool,
 }
 

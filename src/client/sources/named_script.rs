@@ -17,9 +17,10 @@ const COMPARED_MAX: usize = 10_000;
 
 /// Refuses a job whose script no node will find, so that the job does not wait for a GPU in vain.
 pub(super) fn check(options: &JobOptions) -> Result<(), Error> {
-    let Some(script) = find(&options.command).filter(|_| has_only_local_files(options)) else {
+    if !has_only_local_files(options) {
         return Ok(());
-    };
+    }
+    let Some(script) = find(&options.command) else { return Ok(()) };
     let name = printable(&script.to_string_lossy());
     // `--each` replaces `{NAME}`, and a word with a space may be a whole command in quotes.
     if script.symlink_metadata().is_ok() || name.contains(['{', ' ']) {

@@ -78,10 +78,11 @@ impl Origin {
     }
 }
 
-/// The first position after the start of a range that does not belong to the run which begins
-/// there, or else the end of the range. The number of questions grows with the logarithm of the run.
+/// The position after the run that begins at the start of a range. The number of questions grows
+/// with the logarithm of the run's length.
 async fn end_of_run(range: Range<u32>, belongs: impl AsyncFn(u32) -> bool) -> u32 {
-    let (mut last, mut end, mut step) = (range.start, range.end, 1);
+    let Range { start: mut last, mut end } = range;
+    let mut step = 1;
     while end - last > 1 {
         let asked = last + step.min((end - last) / 2);
         if belongs(asked).await {
