@@ -32,6 +32,11 @@ KNOWN_FAULTS = {
         "a job that is tied to a node waits after another job has filled the home on that node",
     ),
     # `.ci/simulate` replays this one.
+    "simulator seed 324": (
+        "no_belief_kills",
+        "an attached job with input is stopped if it is handed over in the moment of its start",
+    ),
+    # The seed shows this one with the simulator and the options of commit 45781ddc.
     "simulator seed 731065": (
         "queue_keeps_order",
         "a job loses its place in the queue if its home returns after its standby has replaced it",

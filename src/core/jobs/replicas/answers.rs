@@ -100,7 +100,9 @@ impl Replicas {
         match progress {
             Progress::Conflict => {
                 entry.writer.read_again();
-                match yields.then(|| entry.lose_round()).flatten() {
+                // A busy array would otherwise win every round against the standby that takes it.
+                let hands_over = self.standby.is_handing_over(job).then_some(0);
+                match hands_over.or_else(|| yields.then(|| entry.lose_round()).flatten()) {
                     Some(pauses) => self.timers.set(job, Some(now + REPEAT.wait(pauses))),
                     None => self.send(job, now, out),
                 }
@@ -211,10 +213,9 @@ impl Replicas {
             // After each restart, a former home would look for the job among holders that may
             // retire.
             let stored = self.held.get(job).and_then(Register::replica);
-            let has_missed_end = self.stays_on
-                && latest.ended
-                && !latest.owes_notification
-                && stored.is_some_and(|own| own.home == me && !own.ended);
+            let is_stored_as_home = stored.is_some_and(|own| own.home == me && !own.ended);
+            let has_missed_end =
+                self.stays_on && latest.ended && !latest.owes_notification && is_stored_as_home;
             let may_be_home = must_write_end
                 || has_missed_end
                 || is_lost
@@ -233,6 +234,10 @@ impl Replicas {
                 if !latest.ended && latest.holders.nodes.contains(&me) {
                     // That home may have an old disk, too, and no other holder may ask it.
                     self.doubted.insert(job, now + REPLACE_AFTER);
+                }
+                if is_stored_as_home && latest.holders.all().all(|holder| holder != me) {
+                    // No write replaces that register, and a restart would bring the job back.
+                    out.push(Effect::Forget(job));
                 }
                 self.held.learn(me, job, latest);
                 self.step_down(job, out);
