@@ -90,6 +90,15 @@ def test_a_preemptible_job_gives_way_and_continues_from_its_results(pair):
     pair.until_result("out/saved", saved)
 
 
+@pytest.mark.released_since_0_3
+@pytest.mark.parametrize("node", [OLD, NEW])
+def test_runs_that_want_to_share_succeed_on_both_versions(pair, node):
+    share = ["submit", "--share", "--array", "0-5", "--node", node, "--", "cat", "input"]
+    job = pair.lab.run(NEW, *share, folder=pair.project).strip()
+    assert "6 succeeded" in pair.lab.run(NEW, "wait", job, folder=pair.project)
+    assert pair.lab.run(NEW, "logs", "--stdout", f"{job}.5") == pair.token
+
+
 def test_each_step_of_a_pipeline_starts_with_the_results_before_it(pair):
     # The first step is held, so that no result can be part of a later step's upload.
     script = 'mkdir -p work; echo "$(cat input) $GPUVINE_NODE" >work/first'
