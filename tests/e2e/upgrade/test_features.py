@@ -96,7 +96,7 @@ def test_runs_that_want_to_share_succeed_on_both_versions(pair, node):
     share = ["submit", "--share", "--array", "0-5", "--node", node, "--", "cat", "input"]
     job = pair.lab.run(NEW, *share, folder=pair.project).strip()
     assert "6 succeeded" in pair.lab.run(NEW, "wait", job, folder=pair.project)
-    assert pair.lab.run(NEW, "logs", "--stdout", f"{job}.5") == pair.token
+    assert pair.lab.run(NEW, "logs", "--stdout", f"{job}.5") == f"{pair.token}\n"
 
 
 def test_each_step_of_a_pipeline_starts_with_the_results_before_it(pair):
