@@ -151,10 +151,9 @@ impl Machine {
         let of_system = checks
             .into_iter()
             .map(|(name, check)| self.in_time(name, "sudo dmesg | tail".into(), Box::new(check)));
-        let of_programs = system::program_names().map(|name| {
-            let check = Box::new(move |machine: &Self| system::program(machine, name));
-            self.in_time(name, format!("time {name} --version"), check)
-        });
+        let of_programs = system::programs()
+            .into_iter()
+            .map(|(name, check)| self.in_time(name, format!("time {name} --version"), check));
         join_all(of_system.chain(of_programs)).await.concat()
     }
 

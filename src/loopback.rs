@@ -50,15 +50,8 @@ impl Mesh {
         let program = std::env::current_exe().context("cannot find the file of this program")?;
         let root = create_root()?;
 
-        let start_keeper = || {
-            let lock = keeper::lock(&root)?;
-            let mut keeper = command(&program, &root);
-            // The keeper prints nothing, and holds the lock through its standard output.
-            keeper.arg(KEEPER).arg(&root).stdin(Stdio::piped()).stdout(lock.try_clone()?);
-            io::Result::Ok((keeper.spawn()?, lock))
-        };
-        let (keeper, lock) =
-            start_keeper().inspect_err(|_| crate::best_effort::remove_dir_all(&root))?;
+        let (keeper, lock) = start_keeper(&program, &root)
+            .inspect_err(|_| crate::best_effort::remove_dir_all(&root))?;
         Ok(Self { root, keeper, _lock: lock, program, prefix, nodes: Vec::new() })
     }
 
@@ -187,6 +180,15 @@ impl Drop for Mesh {
             tracing::warn!(%error, "cannot wait until the mesh is removed");
         }
     }
+}
+
+/// Starts the keeper of a mesh. Also returns the lock that marks the mesh as in use.
+fn start_keeper(program: &Path, root: &Path) -> io::Result<(Child, File)> {
+    let lock = keeper::lock(root)?;
+    let mut keeper = command(program, root);
+    // The keeper prints nothing, and holds the lock through its standard output.
+    keeper.arg(KEEPER).arg(root).stdin(Stdio::piped()).stdout(lock.try_clone()?);
+    Ok((keeper.spawn()?, lock))
 }
 
 /// A command without the variables that configure the user's own daemon or jobs.

@@ -8,7 +8,7 @@ use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::{Resource, geteuid, getrlimit};
 
-use super::{Finding, Machine, block_on, output};
+use super::{BoxedCheck, Finding, Machine, block_on, output};
 use crate::api::NodeStatus;
 use crate::best_effort;
 use crate::config::machine::is_on_nfs;
@@ -226,28 +226,30 @@ pub(super) fn limits(machine: &Machine) -> Vec<Finding> {
     [groups].into_iter().chain(locked).collect()
 }
 
-/// The programs that tasks need. Each has a check of its own, because each may hang.
-pub(super) fn program_names() -> impl Iterator<Item = &'static str> {
-    let names = PROGRAMS.iter().map(|(name, ..)| *name).chain(["python3"]);
-    names.filter(|_| cfg!(target_os = "linux"))
-}
-
-/// Checks one of [`program_names`].
-pub(super) fn program(machine: &Machine, name: &str) -> Vec<Finding> {
-    let file = find_for_tasks(machine, name);
-    match PROGRAMS.iter().find(|(known, ..)| *known == name) {
-        Some(wanted) => vec![version(wanted, file)],
-        None => Vec::from_iter(file.and_then(headers)),
+/// The checks of the programs that tasks need. Each has one of its own, because each may hang.
+pub(super) fn programs() -> Vec<(&'static str, BoxedCheck)> {
+    if !cfg!(target_os = "linux") {
+        return Vec::new();
     }
+    let mut checks: Vec<(&str, BoxedCheck)> = Vec::new();
+    for wanted @ (name, ..) in &PROGRAMS {
+        checks
+            .push((name, Box::new(|machine| vec![version(wanted, find_for_tasks(machine, name))])));
+    }
+    checks.push(("python3", Box::new(|machine| Vec::from_iter(headers(machine)))));
+    checks
 }
 
 /// The images of rented containers have their tools outside of the usual folders.
 pub(super) fn path(machine: &Machine) -> Vec<Finding> {
+    if !cfg!(target_os = "linux") {
+        return Vec::new();
+    }
     let own = std::env::var_os("PATH").unwrap_or_default();
     let missing =
         ["nvcc", "python3"].into_iter().filter(|name| find_for_tasks(machine, name).is_none());
     let mut only_here = missing.filter_map(|name| find_program(name.as_ref(), &own));
-    let Some(file) = only_here.next().filter(|_| cfg!(target_os = "linux")) else {
+    let Some(file) = only_here.next() else {
         return Vec::new();
     };
 
@@ -262,12 +264,14 @@ fn path_of_tasks(machine: &Machine) -> &str {
 }
 
 fn find_for_tasks(machine: &Machine, name: &str) -> Option<PathBuf> {
-    let home = std::env::home_dir().filter(|_| !geteuid().is_root()).unwrap_or_default();
+    let found = find_program(name.as_ref(), path_of_tasks(machine).as_ref());
+    if found.is_some() || name != "uv" || geteuid().is_root() {
+        return found;
+    }
     // Tasks find the uv of a user's own daemon there, too.
-    let of_user = [".local/bin", ".cargo/bin"].map(|folder| home.join(folder));
-    let mut of_user = of_user.iter().filter(|_| name == "uv");
-    find_program(name.as_ref(), path_of_tasks(machine).as_ref())
-        .or_else(|| of_user.find_map(|folder| find_program(name.as_ref(), folder.as_os_str())))
+    let home = std::env::home_dir()?;
+    let folders = [".local/bin", ".cargo/bin"].map(|folder| home.join(folder));
+    folders.iter().find_map(|folder| find_program(name.as_ref(), folder.as_os_str()))
 }
 
 fn version(
@@ -296,7 +300,8 @@ fn version(
 }
 
 /// Triton compiles C against the headers of the Python that runs it.
-fn headers(python: PathBuf) -> Option<Finding> {
+fn headers(machine: &Machine) -> Option<Finding> {
+    let python = find_for_tasks(machine, "python3")?;
     let folder = output(python, &["-c", "import sysconfig; print(sysconfig.get_path('include'))"])?;
     let why = format!("it is not in {}; torch.compile and Triton need it", folder.trim());
     let is_missing = !Path::new(folder.trim()).join("Python.h").exists();

@@ -68,15 +68,16 @@ pub(super) fn lock(root: &Path) -> io::Result<File> {
 
 /// The folders of this user's meshes whose program and keeper were both killed.
 fn abandoned_beside(root: &Path) -> Vec<PathBuf> {
-    let is_abandoned = |entry: &fs::DirEntry| {
-        // This does not follow a link.
-        let found = entry.metadata();
-        entry.file_name().as_encoded_bytes().starts_with(FOLDER_PREFIX.as_bytes())
-            && found.is_ok_and(|found| found.is_dir() && found.uid() == geteuid().as_raw())
-            && File::open(entry.path().join(LOCK)).is_ok_and(|file| file.try_lock().is_ok())
-    };
     let entries = root.parent().and_then(|parent| parent.read_dir().ok()).into_iter().flatten();
     entries.flatten().filter(is_abandoned).map(|entry| entry.path()).collect()
+}
+
+fn is_abandoned(entry: &fs::DirEntry) -> bool {
+    // This does not follow a link.
+    let found = entry.metadata();
+    entry.file_name().as_encoded_bytes().starts_with(FOLDER_PREFIX.as_bytes())
+        && found.is_ok_and(|found| found.is_dir() && found.uid() == geteuid().as_raw())
+        && File::open(entry.path().join(LOCK)).is_ok_and(|file| file.try_lock().is_ok())
 }
 
 /// Ends the processes of a mesh, and removes its files.

@@ -77,17 +77,23 @@ fn stack(buffer: &mut Buffer, mut area: Rect, state: &mut State, panes: &[Pane])
     area
 }
 
+/// The list for which this is lowest gets the next line.
+fn cost_of_line(height: usize, weight: usize) -> (bool, usize) {
+    match weight {
+        0 => (height >= GLIMPSE, height * 3),
+        weight => (false, height * 12 / weight),
+    }
+}
+
 /// Divides lines by weight between lists, each given by the lines that it needs and its weight.
 /// Each gets its header. Beyond [`GLIMPSE`], those of weight 0 share what the others do not need.
 fn divide(lines: usize, needs: &[(usize, usize)]) -> Vec<usize> {
     let mut heights = vec![1; needs.len()];
     for _ in needs.len()..lines {
         let short = (0..needs.len()).filter(|at| heights[*at] < needs[*at].0);
-        let cost = |at: &usize| match needs[*at].1 {
-            0 => (heights[*at] >= GLIMPSE, heights[*at] * 3),
-            weight => (false, heights[*at] * 12 / weight),
+        let Some(next) = short.min_by_key(|at| cost_of_line(heights[*at], needs[*at].1)) else {
+            break;
         };
-        let Some(next) = short.min_by_key(cost) else { break };
         heights[next] += 1;
     }
     heights

@@ -74,16 +74,15 @@ async fn commit(
     State(worker): State<Worker>,
     Path(job): Path<String>,
 ) -> Result<Json<Option<String>>, Refusal> {
-    let work = |client: Client| async move {
-        let whole = split_element(&job).map_or(job.as_str(), |(array, _)| array);
-        let (home, job) = client.find(whole).await?;
-        let text = show::revision_of(&job.id, &home, &client).await.map(|revision| {
-            let is_clean = revision.diff.is_empty() && revision.untracked.is_empty();
-            format!("{:.12}{}", revision.commit, if is_clean { "" } else { ", with changes" })
-        });
-        Ok(Json(text))
-    };
-    worker.ask(work).await
+    worker.ask(|client| async move { Ok(Json(commit_of(&job, &client).await?)) }).await
+}
+
+async fn commit_of(job: &str, client: &Client) -> Result<Option<String>, Refusal> {
+    let whole = split_element(job).map_or(job, |(array, _)| array);
+    let (home, job) = client.find(whole).await?;
+    let Some(revision) = show::revision_of(&job.id, &home, client).await else { return Ok(None) };
+    let is_clean = revision.diff.is_empty() && revision.untracked.is_empty();
+    Ok(Some(format!("{:.12}{}", revision.commit, if is_clean { "" } else { ", with changes" })))
 }
 
 /// The owner of the user's own jobs.

@@ -30,12 +30,16 @@ pub(super) fn check(options: &JobOptions) -> Result<(), Error> {
     let error = Error::usage(format!("{name} does not exist here"));
     match similar_file(script) {
         Some(meant) => Err(error.hint(printable(&format!("did you mean {}?", meant.display())))),
-        None if is_python_file(script.as_ref()) => {
-            Err(error.hint("for a program of the node, use its whole path"))
-        }
-        // A shell also looks in the node's PATH.
-        None => Ok(()),
+        None if may_be_in_path(script, &options.command) => Ok(()),
+        None => Err(error.hint("for a program of the node, use its whole path")),
     }
+}
+
+/// Whether the node looks for a script in its PATH too, where packages install their programs.
+/// Only Python does not.
+fn may_be_in_path(script: &Path, command: &[OsString]) -> bool {
+    let is_program = command.first().is_some_and(|program| program == script);
+    is_program || !is_python_file(script.as_ref())
 }
 
 /// Gives a job without a project its script, if that is in the current directory. Returns whether
@@ -113,10 +117,12 @@ fn similar_file(missing: &Path) -> Option<PathBuf> {
     names.sort_unstable();
 
     let typed = name.to_string_lossy().to_lowercase();
-    let slips =
-        |other: &&OsString| strsim::osa_distance(&typed, &other.to_string_lossy().to_lowercase());
     let slips_max = if typed.len() < 8 { 1 } else { 2 };
-    if let Some(nearest) = names.iter().filter(|other| slips(other) <= slips_max).min_by_key(slips)
+    let with_slips = names.iter().map(|other| {
+        (strsim::osa_distance(&typed, &other.to_string_lossy().to_lowercase()), other)
+    });
+    if let Some((slips, nearest)) = with_slips.min()
+        && slips <= slips_max
     {
         return Some(folder.join(nearest));
     }

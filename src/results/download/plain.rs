@@ -52,29 +52,50 @@ impl Origin {
         mut batches: BTreeSet<String>,
         home: &Client,
     ) -> BTreeMap<String, Self> {
-        let array = job.array.as_ref().and_then(|array| array.spec.parse::<Array>().ok());
-        let count = array.as_ref().map_or(0, |array| array.indexes.len().min(ELEMENTS_MAX as u32));
-        let element_at = async |position: u32| {
-            let index = array.as_ref()?.indexes.get(position)?;
-            home.job(&format!("{}.{index}", job.id)).await.ok()
-        };
-
         let mut origins = BTreeMap::new();
+        let array = job.array.as_ref().and_then(|array| array.spec.parse::<Array>().ok());
+        let Some(array) = array else { return origins };
+        let count = array.indexes.len().min(ELEMENTS_MAX as u32);
+        let elements = Elements { job: &job.id, array, home };
+
         // The batch of a restarted element may lie inside another one, where skipping misses it.
         for may_skip in [true, false] {
             let mut position = 0;
             while position < count && !batches.is_empty() {
-                let Some(element) = element_at(position).await else { return origins };
+                let Some(element) = elements.at(position).await else { return origins };
                 if let Some(batch) = element.batch.as_ref().and_then(|batch| batches.take(batch)) {
                     origins.insert(batch, Self::of(&element));
                 }
-                let has_same_batch = async |other: u32| {
-                    may_skip && element_at(other).await.is_some_and(|it| it.batch == element.batch)
+                position = if may_skip {
+                    elements.end_of_batch(&element, position..count).await
+                } else {
+                    position + 1
                 };
-                position = end_of_run(position..count, has_same_batch).await;
             }
         }
         origins
+    }
+}
+
+/// The elements of an array, as its home knows them.
+struct Elements<'a> {
+    job: &'a str,
+    array: Array,
+    home: &'a Client,
+}
+
+impl Elements<'_> {
+    async fn at(&self, position: u32) -> Option<JobView> {
+        let index = self.array.indexes.get(position)?;
+        self.home.job(&format!("{}.{index}", self.job)).await.ok()
+    }
+
+    /// The position after the batch of `first`, which is the element at the start of the range.
+    async fn end_of_batch(&self, first: &JobView, range: Range<u32>) -> u32 {
+        end_of_run(range, async |position| {
+            self.at(position).await.is_some_and(|element| element.batch == first.batch)
+        })
+        .await
     }
 }
 

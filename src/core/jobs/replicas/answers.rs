@@ -79,20 +79,23 @@ impl Replicas {
             return;
         }
         let Some(entry) = self.entries.get_mut(&job) else { return };
-        let yields = matches!(message, Message::Conflict { promised, .. } if promised.node > me);
+        let rival = match message {
+            Message::Conflict { promised, .. } => Some(promised.node),
+            _ => None,
+        };
         match entry.writer.receive(from, message) {
-            Some(progress) => self.on_progress(job, progress, yields, now, out),
+            Some(progress) => self.on_progress(job, progress, rival, now, out),
             None => self.write_next(job, now, out),
         }
         self.forget_if_ended(job);
     }
 
-    /// With `yields`, a conflict is one with a writer whose id is higher.
+    /// `rival` is the other writer, if a holder has named one.
     pub(super) fn on_progress(
         &mut self,
         job: JobId,
         progress: Progress,
-        yields: bool,
+        rival: Option<NodeId>,
         now: Instant,
         out: &mut Outbox<Effect>,
     ) {
@@ -100,9 +103,7 @@ impl Replicas {
         match progress {
             Progress::Conflict => {
                 entry.writer.read_again();
-                // A busy array would otherwise win every round against the standby that takes it.
-                let hands_over = self.standby.is_handing_over(job).then_some(0);
-                match hands_over.or_else(|| yields.then(|| entry.lose_round()).flatten()) {
+                match self.pause_after_conflict(job, rival) {
                     Some(pauses) => self.timers.set(job, Some(now + REPEAT.wait(pauses))),
                     None => self.send(job, now, out),
                 }
@@ -122,6 +123,18 @@ impl Replicas {
             }
             Progress::Written => self.on_written(job, now, out),
         }
+    }
+
+    /// If this writer has to let its rival finish, returns how often it has paused before.
+    fn pause_after_conflict(&mut self, job: JobId, rival: Option<NodeId>) -> Option<u32> {
+        if self.standby.is_handing_over(job) {
+            // A busy array would otherwise win every round against the standby that takes it.
+            return Some(0);
+        }
+        if rival? <= self.first.node {
+            return None;
+        }
+        self.entries.get_mut(&job)?.lose_round()
     }
 
     /// Stores a register on disk, and answers then.

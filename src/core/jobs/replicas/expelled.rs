@@ -41,7 +41,7 @@ impl Replicas {
         let Some(Entry { writer, .. }) = self.entries.get_mut(&job).filter(is_own) else { return };
         let expelled = writer.holders().all().filter(|it| self.expelled.contains(it)).collect();
         if let Some(progress) = writer.do_without(expelled) {
-            self.on_progress(job, progress, false, now, out);
+            self.on_progress(job, progress, None, now, out);
         }
     }
 }

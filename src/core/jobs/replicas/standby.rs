@@ -277,7 +277,7 @@ impl Replicas {
             entry.writer.leap(BALLOT_LEAP);
             self.send(job, now, out);
         } else if let Some(progress) = away.into_iter().find_map(|it| entry.writer.excuse(it)) {
-            self.on_progress(job, progress, false, now, out);
+            self.on_progress(job, progress, None, now, out);
         }
     }
 
