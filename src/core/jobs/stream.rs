@@ -81,6 +81,8 @@ pub struct HomeStream {
     pub input: InputWindow,
     /// The next byte of input to send, once the executor has said where to begin.
     cursor: Option<u64>,
+    /// How much input the latest attempt has taken, on any of its streams.
+    taken_by_attempt: u64,
     is_input_ended: bool,
     /// Whether the task is stopped because an earlier attempt has read its input.
     lacks_input: bool,
@@ -100,6 +102,7 @@ impl HomeStream {
             pieces: VecDeque::new(),
             input: InputWindow::new(limits),
             cursor: None,
+            taken_by_attempt: 0,
             is_input_ended: false,
             lacks_input: false,
             is_acknowledged: false,
@@ -121,6 +124,7 @@ impl HomeStream {
         }
         if self.task.replace(task) != Some(task) {
             self.received = Offsets::default();
+            self.taken_by_attempt = 0;
         }
         self.is_open = true;
         self.is_input_ended = false;
@@ -148,7 +152,7 @@ impl HomeStream {
         if let Some(message) = self.queue.pop_front() {
             return Some(Frame::Control(message));
         }
-        let offset = self.cursor?;
+        let offset = self.cursor?.max(self.taken_by_attempt);
         if let Some(bytes) = self.input.next(offset) {
             self.cursor = Some(offset + bytes.len() as u64);
             return Some(Frame::Data { output: None, offset, bytes });
@@ -187,7 +191,7 @@ impl HomeStream {
         Ok(Some(match message {
             ToHome::Accepted { since } => Input::Accepted { task, since },
             ToHome::Attached { since, stdin_taken, stdin_received } => {
-                self.input.take(stdin_taken);
+                self.on_input_taken(stdin_taken);
                 self.cursor = self.cursor.max(Some(stdin_received));
                 Input::Attached { task, since }
             }
@@ -220,7 +224,7 @@ impl HomeStream {
                 Input::UnknownTask { task }
             }
             ToHome::StdinTaken(upto) => {
-                self.input.take(upto);
+                self.on_input_taken(upto);
                 return Ok(None);
             }
             ToHome::Accessed
@@ -234,6 +238,11 @@ impl HomeStream {
             | ToHome::Removed { .. }
             | ToHome::TailStart(_) => return Err(ProtocolError("an unexpected answer")),
         }))
+    }
+
+    fn on_input_taken(&mut self, upto: u64) {
+        self.input.take(upto);
+        self.taken_by_attempt = self.taken_by_attempt.max(upto);
     }
 
     fn pass(
@@ -422,6 +431,19 @@ mod tests {
         let outcome = Outcome::Lost { why: INPUT_IS_GONE.to_owned() };
         let told = home.receive(Frame::Control(success)).unwrap();
         assert_eq!(told, Some(Input::Ended { task: task(2), outcome, at }));
+    }
+
+    #[test]
+    fn input_that_a_former_home_has_sent_to_the_same_attempt_is_not_missing() {
+        let mut home = HomeStream::new(LIMITS, true);
+        assert!(home.connected(task(1), ATTACH));
+        home.next_frame();
+        home.receive(attached(0)).unwrap();
+        home.receive(Frame::Control(ToHome::StdinTaken(4))).unwrap();
+        home.input.push(b"abcdef");
+
+        let rest = Frame::Data { output: None, offset: 4, bytes: Bytes::from_static(b"ef") };
+        assert_eq!(home.next_frame(), Some(rest));
     }
 
     #[test]

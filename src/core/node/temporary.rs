@@ -126,7 +126,8 @@ impl Node {
             {
                 self.temporary.look_later(now);
             }
-            jobs::Input::Received(from, message) if self.election.controller() == Some(*from) => {
+            // The jobs may still follow a controller that the election has replaced.
+            jobs::Input::Received(from, message) if self.jobs.follows(*from) => {
                 let grants = match &**message {
                     Message::Granted(grant) => std::slice::from_ref(grant),
                     Message::GrantedAll(grants) => grants,
@@ -157,6 +158,7 @@ impl Node {
             // The silence of others says nothing about them.
             self.temporary.silent.values_mut().for_each(|since| *since = turn.now);
         }
+        self.note_late_temporary(turn);
         self.end_jobs_of_gone(turn);
 
         for node in self.directory.forget_temporary(turn.at) {
@@ -177,6 +179,22 @@ impl Node {
         if self.directory.platforms().stays().next().is_some() || !self.temporary.silent.is_empty()
         {
             self.temporary.look_later(turn.now);
+        }
+    }
+
+    /// Writes into the records the awaited nodes that have turned out to be temporary.
+    fn note_late_temporary(&mut self, turn: &mut Turn<'_>) {
+        let mut unnoted = Vec::new();
+        for (record, node) in self.jobs.waiting_for_nodes() {
+            if self.is_temporary(node) && !record.spec.details().temporary_nodes.contains(&node) {
+                unnoted.push((record.spec.id, node));
+            }
+        }
+
+        for awaited in unnoted {
+            let mut effects = Outbox::new();
+            self.jobs.add_temporary_node(awaited, (turn.now, turn.at), &mut effects);
+            self.route_jobs(effects, turn);
         }
     }
 

@@ -31,15 +31,6 @@ KNOWN_FAULTS = {
         "a job does not succeed",
         "a job that is tied to a node waits after another job has filled the home on that node",
     ),
-    # `.ci/simulate` replays these two.
-    "simulator seed 10710648": (
-        "gone_nodes_are_forgotten",
-        "a home that has restarted from an old disk waits for ever for a vanished temporary node",
-    ),
-    "simulator seed 324": (
-        "no_belief_kills",
-        "an attached job with input is stopped if it is handed over in the moment of its start",
-    ),
     # The seed shows this one with the simulator and the options of commit 45781ddc.
     "simulator seed 731065": (
         "queue_keeps_order",

@@ -160,6 +160,11 @@ impl Jobs {
         }
     }
 
+    /// Whether a node is the controller whose answers count.
+    pub(crate) fn follows(&self, node: NodeId) -> bool {
+        self.controller.is_some_and(|leadership| leadership.controller == node)
+    }
+
     pub(super) fn on_received(
         &mut self,
         from: NodeId,
@@ -168,8 +173,7 @@ impl Jobs {
         at: WallTime,
         out: &mut Outbox<Effect>,
     ) {
-        // Ignore everybody except the present controller.
-        if self.controller.is_none_or(|leadership| leadership.controller != from) {
+        if !self.follows(from) {
             return;
         }
         match message.later() {

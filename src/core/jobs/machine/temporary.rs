@@ -20,6 +20,22 @@ impl Jobs {
         }
     }
 
+    /// Stores that the node for which a job waits is temporary. A grant may arrive before the first
+    /// report of its node, and after a restart nobody may know that node any more.
+    pub(crate) fn add_temporary_node(
+        &mut self,
+        (job, node): (JobId, NodeId),
+        (now, at): (Instant, WallTime),
+        out: &mut Outbox<Effect>,
+    ) {
+        self.change((now, at), out, |this, out| {
+            if let Some(entry) = this.jobs.get_mut(&job).filter(|entry| !entry.unconfirmed) {
+                entry.record.spec.details_mut().temporary_nodes.push(node);
+                out.push(Effect::Store(Box::new(entry.record.clone())));
+            }
+        });
+    }
+
     /// The files of an ended task are on this node. If the home restarts or changes before it has
     /// recorded the outcome, the next one finds the task here.
     pub(crate) fn on_moved_here(
