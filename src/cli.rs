@@ -65,6 +65,7 @@ mod terminal;
 mod tests;
 mod ticket;
 mod top;
+mod uninstall;
 mod up;
 mod update;
 mod upgrade;
@@ -241,6 +242,8 @@ enum Command {
     Top(top::Args),
     /// Start new tasks on a node again after `gpuvine drain`
     Undrain(drain::UndoArgs),
+    /// Stop the daemon, and remove all that gpuvine has stored on this machine
+    Uninstall(uninstall::Args),
     /// Run the daemon in this terminal
     Up(up::Args),
     /// Change the time limit, priority or name of waiting or running jobs
@@ -426,6 +429,7 @@ fn dispatch(
         Command::Sync(args) => wait(sync::run(args, globals, &globals.client()?, printer)),
         Command::Top(args) => wait(top::run(args, globals, &globals.client()?, printer)),
         Command::Undrain(args) => wait(drain::undo(args, &globals.client()?, printer)),
+        Command::Uninstall(args) => wait(uninstall::run(args, globals, printer)),
         Command::Up(args) => up::run(args, globals, printer),
         Command::Upgrade(args) => wait(upgrade::run(args, &globals.client()?, printer)),
         Command::Usage(args) => wait(usage::run(args, &globals.client()?, printer)),

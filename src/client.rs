@@ -40,7 +40,7 @@ pub(crate) mod when;
 use std::fs::{File, TryLockError};
 
 pub(crate) use self::error::{Error, ErrorKind, explain_numbers};
-pub(crate) use self::folders::{state_home, user_folder};
+pub(crate) use self::folders::{StateFolder, folders_of_user, user_folder};
 use crate::model::time::Duration;
 
 /// The variable that all processes of `gpuvine demo` have. Its value is the demo's directory.

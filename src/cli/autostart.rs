@@ -16,13 +16,14 @@ use std::process::Command;
 
 use serde::Serialize;
 
-use self::unit::unit;
+use self::background::PACKAGED_UNIT;
+use self::unit::{is_for, unit};
 use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
 use super::ticket::Join;
 use crate::config::systemd;
-use crate::config::{Paths, SYSTEM_SOCKET};
+use crate::config::{Paths, SYSTEM_DIR, SYSTEM_SOCKET};
 use crate::daemon::setup;
 use crate::runtime::only_root_can_replace;
 
@@ -198,7 +199,7 @@ fn uninstall(user: bool, globals: &Globals, printer: &Printer) -> Result<Exit, F
         return printer.value(&removed, |_| told.into());
     }
     let file = if cfg!(target_os = "macos") { launchd::file()? } else { unit_file(user)? };
-    if !file.exists() && !user && Path::new(background::PACKAGED_UNIT).exists() {
+    if !file.exists() && !user && Path::new(PACKAGED_UNIT).exists() {
         systemctl(false, &["disable", "--now", NAME])?;
         let told = "stopped and disabled the service; its unit belongs to the package";
         return printer
@@ -209,19 +210,41 @@ fn uninstall(user: bool, globals: &Globals, printer: &Printer) -> Result<Exit, F
         let hint = if user { "without --user" } else { "with --user" };
         return Err(Failure::usage(told).hint(format!("try again {hint}")));
     }
-    if cfg!(target_os = "macos") {
-        launchd::stop();
-        fs::remove_file(&file)?;
-    } else {
-        systemctl(user, &["disable", "--now", NAME])?;
-        fs::remove_file(&file)?;
-        systemctl(user, &["daemon-reload"])?;
-    }
+    remove_service(&file, user)?;
     let dir = paths(user, globals)?.dir;
     printer.value(&serde_json::json!({ "removed": file, "dir": dir }), |_| {
         let (file, dir) = (file.display(), dir.display());
         format!("removed {file}\nrunning tasks continue; the state directory is still there: {dir}")
     })
+}
+
+/// Stops the service whose unit or agent is this file, and removes the file.
+fn remove_service(file: &Path, user: bool) -> Result<(), Failure> {
+    if cfg!(target_os = "macos") {
+        launchd::stop();
+        return Ok(fs::remove_file(file)?);
+    }
+    systemctl(user, &["disable", "--now", NAME])?;
+    fs::remove_file(file)?;
+    systemctl(user, &["daemon-reload"])
+}
+
+/// Removes whatever starts this node at boot. The service of another node stays.
+pub(super) fn remove_for(paths: &Paths) -> Result<(), Failure> {
+    // Without cron, there is no line to remove.
+    let _ = detached::set_boot(None, paths);
+
+    let user = !rustix::process::geteuid().is_root();
+    let file = if cfg!(target_os = "macos") { launchd::file()? } else { unit_file(user)? };
+    let is_packaged = paths.dir == Path::new(SYSTEM_DIR) && Path::new(PACKAGED_UNIT).exists();
+    let is_for_node = if cfg!(target_os = "macos") { launchd::is_for } else { is_for };
+    match fs::read_to_string(&file) {
+        Ok(text) if is_for_node(&text, paths) => remove_service(&file, user),
+        Err(_) if is_packaged && systemd::is_booted() => {
+            systemctl(false, &["disable", "--now", NAME])
+        }
+        _ => Ok(()),
+    }
 }
 
 /// The path of the unit file.

@@ -32,7 +32,17 @@ pub(super) const GROUPS: [(&str, &[&str]); 11] = [
     ("Manage results", &["pull", "disk", "clean"]),
     (
         "Set up",
-        &["demo", "start", "invite", "doctor", "secret", "slurm", "ssh-config", "completions"],
+        &[
+            "demo",
+            "start",
+            "invite",
+            "doctor",
+            "secret",
+            "slurm",
+            "ssh-config",
+            "completions",
+            "uninstall",
+        ],
     ),
     ("Manage nodes", &["nodes", "status", "drain", "undrain", "adopt", "leave", "lost"]),
     ("Share your workstation", &["lend", "reclaim"]),

@@ -10,8 +10,8 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::{Errno, ioctl_fionread};
 
 use super::stderr;
+use crate::client::StateFolder;
 use crate::client::progress::Question;
-use crate::client::state_home;
 use crate::fs::stamp::FileTime;
 use crate::model::time::Duration;
 use crate::{best_effort, clock};
@@ -116,6 +116,6 @@ fn note_unattended() {
 /// The file with the note about this terminal, and when a program has last read from the terminal.
 fn terminal() -> Option<(PathBuf, FileTime)> {
     let found = rustix::fs::fstat(io::stdin()).ok()?;
-    let file = state_home().join("gpuvine-unanswered").join(found.st_rdev.to_string());
+    let file = StateFolder::Unanswered.path().join(found.st_rdev.to_string());
     Some((file, (found.st_atime, i64::try_from(found.st_atime_nsec).ok()?)))
 }

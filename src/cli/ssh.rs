@@ -109,33 +109,62 @@ fn text(globals: &Globals) -> Result<String, Failure> {
 
 /// Writes our files, and includes the configuration in that of the user.
 fn install(folder: &Path, text: &str) -> io::Result<()> {
-    let write = |path: &Path, text: &str, is_new| {
-        let mut options = fs::OpenOptions::new();
-        options.write(true).create(true).create_new(is_new).truncate(true).mode(0o600);
-        options.open(path)?.write_all(text.as_bytes())
-    };
     if !folder.exists() {
         std::os::unix::fs::DirBuilderExt::mode(&mut fs::DirBuilder::new(), 0o700).create(folder)?;
     }
     create_key(folder)?;
-    write(&folder.join(CONFIG), text, false)?;
-    let config = folder.join("config");
-    let before = match fs::read_to_string(&config) {
-        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
-        before => before?,
-    };
+    write_private(&folder.join(CONFIG), text)?;
+
+    let before = read_user_config(folder)?;
     if before.lines().any(|line| line.trim() == INCLUDE) {
         return Ok(());
     }
-    // At the beginning: after a `Host` line it would count only for that host. In a new file first,
-    // so that the old one is never lost. It may be a link.
+    // At the beginning: after a `Host` line it would count only for that host.
+    replace_user_config(folder, &format!("{INCLUDE}\n\n{before}"))
+}
+
+/// The files that `--install` writes. Some may not exist.
+pub(super) fn installed_files() -> Vec<PathBuf> {
+    let Ok(folder) = folder() else { return Vec::new() };
+    vec![folder.join(CONFIG), folder.join(KEY), folder.join(KEY).with_extension("pub")]
+}
+
+/// Takes our line out of the user's configuration.
+pub(super) fn remove_include() -> io::Result<()> {
+    let Ok(folder) = folder() else { return Ok(()) };
+    if !folder.join(CONFIG).exists() {
+        return Ok(());
+    }
+
+    let before = read_user_config(&folder)?;
+    let lines = before.strip_prefix(&format!("{INCLUDE}\n\n")).unwrap_or(&before);
+    let after: String = lines.split_inclusive('\n').filter(|line| line.trim() != INCLUDE).collect();
+    if after == before { Ok(()) } else { replace_user_config(&folder, &after) }
+}
+
+fn read_user_config(folder: &Path) -> io::Result<String> {
+    match fs::read_to_string(folder.join("config")) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
+        read => read,
+    }
+}
+
+/// Writes a new file first, so that the old one is never lost. The old one may be a link.
+fn replace_user_config(folder: &Path, text: &str) -> io::Result<()> {
+    let config = folder.join("config");
     let config = if config.exists() { config.canonicalize()? } else { config };
     let new = config.with_extension("gpuvine-new");
-    write(&new, &format!("{INCLUDE}\n\n{before}"), false)?;
+    write_private(&new, text)?;
     if let Ok(old) = fs::metadata(&config) {
         fs::set_permissions(&new, old.permissions())?;
     }
     fs::rename(new, config)
+}
+
+fn write_private(path: &Path, text: &str) -> io::Result<()> {
+    let mut options = fs::OpenOptions::new();
+    options.write(true).create(true).truncate(true).mode(0o600);
+    options.open(path)?.write_all(text.as_bytes())
 }
 
 /// Creates the key with which this user logs in to jobs, unless there is one.

@@ -54,7 +54,7 @@ const COMMANDS: &[(&str, &str, &str)] = &[
     ("priority renice extend modify edit rename", "change a job", "update JOB"),
     ("sweep array", "run a sweep", "submit --array 0-9 COMMAND"),
     ("explain reason debug", "see why a job waits or has failed", "why JOB"),
-    ("uninstall", "remove the daemon's systemd unit", "service uninstall"),
+    ("purge reset", "remove gpuvine from this machine", "uninstall"),
     ("logout disconnect", "stop the daemon", "leave"),
     ("version", "print the version", "--version"),
 ];

@@ -7,12 +7,51 @@ use std::{env, fs};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::geteuid;
+use strum::VariantArray as _;
 
 use super::DEMO;
+use super::project::cache::Cache;
 
-/// The user's directory for the state of programs.
-pub(crate) fn state_home() -> PathBuf {
-    user_folder("XDG_STATE_HOME", ".local/state").unwrap_or_else(|| "/.local/state".into())
+/// A folder in which the commands of a user keep what they cannot make again.
+#[derive(Clone, Copy, Debug, strum::VariantArray)]
+pub(crate) enum StateFolder {
+    /// The user's answers to the question of what a job gets.
+    Answers,
+    /// The pipes of the processes that forward ports.
+    Forwards,
+    /// What each job was submitted with.
+    History,
+    /// The paths that git has ignored at an earlier submission.
+    Ignored,
+    /// What has arrived of the results of each project.
+    Results,
+    /// The paths that the jobs of each project share.
+    SharedPaths,
+    /// The terminals in which a question was not answered.
+    Unanswered,
+}
+
+impl StateFolder {
+    pub(crate) fn path(self) -> PathBuf {
+        let name = match self {
+            Self::Answers => "gpuvine-auto",
+            Self::Forwards => "gpuvine-forwards",
+            Self::History => "gpuvine-history",
+            Self::Ignored => "gpuvine-ignored",
+            Self::Results => "gpuvine-results",
+            Self::SharedPaths => "gpuvine-shared",
+            Self::Unanswered => "gpuvine-unanswered",
+        };
+        let home = user_folder("XDG_STATE_HOME", ".local/state");
+        home.unwrap_or_else(|| "/.local/state".into()).join(name)
+    }
+}
+
+/// The folders with the state and the caches of the user's commands. Some may not exist.
+pub(crate) fn folders_of_user() -> Vec<PathBuf> {
+    let state = StateFolder::VARIANTS.iter().map(|folder| folder.path());
+    let caches = Cache::VARIANTS.iter().filter_map(|cache| cache.folder());
+    state.chain(caches).collect()
 }
 
 /// One of the user's base directories: the value of its variable, or else its usual place in the

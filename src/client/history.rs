@@ -19,7 +19,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::folders::{or_temporary, state_home};
+use super::folders::{StateFolder, or_temporary};
 use super::progress::Progress;
 use crate::api::{JobView, SubmitAfter};
 use crate::best_effort;
@@ -233,7 +233,7 @@ fn is_lasting_file(path: &Path) -> bool {
 }
 
 fn folder() -> PathBuf {
-    or_temporary(state_home().join("gpuvine-history"))
+    or_temporary(StateFolder::History.path())
 }
 
 fn create_folder() -> io::Result<()> {

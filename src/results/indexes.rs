@@ -16,7 +16,7 @@ use super::account::Account;
 use super::index::{Common, IndexedJob, ResultIndex, link_name};
 use crate::api::JobView;
 use crate::best_effort;
-use crate::client::state_home;
+use crate::client::StateFolder;
 use crate::content::hash;
 use crate::fs::stamp::Stamp;
 
@@ -128,7 +128,7 @@ fn create_link(link: &Path, root: &Path) -> io::Result<()> {
 }
 
 fn folder() -> PathBuf {
-    state_home().join("gpuvine-results")
+    StateFolder::Results.path()
 }
 
 fn path_for(key: &[u8]) -> PathBuf {

@@ -14,4 +14,5 @@ mod start;
 pub(crate) mod supervisor;
 mod system_service;
 mod temporary;
+mod uninstall;
 mod upgrade;

@@ -17,10 +17,21 @@ pub(super) fn file() -> Result<PathBuf, Failure> {
     Ok(home.join(format!("Library/LaunchAgents/{LABEL}.plist")))
 }
 
+fn escape(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+}
+
+fn string(path: &Path) -> String {
+    format!("<string>{}</string>", escape(&path.to_string_lossy()))
+}
+
+/// Whether the description of an agent is that of this node.
+pub(super) fn is_for(plist: &str, paths: &Paths) -> bool {
+    plist.contains(&[Path::new("--dir"), &paths.dir].map(string).concat())
+}
+
 /// The description of the agent.
 pub(super) fn plist(program: &Path, paths: &Paths) -> String {
-    let escape = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
-    let string = |path: &Path| format!("<string>{}</string>", escape(&path.to_string_lossy()));
     let [up, dir, socket] = ["up", "--dir", "--socket"].map(Path::new);
     let arguments = [program, up, dir, &paths.dir, socket, &paths.socket].map(string).concat();
     let mut variables = String::new();

@@ -18,8 +18,8 @@ use crate::api::Code;
 use crate::best_effort;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Printer;
+use crate::client::StateFolder;
 use crate::client::progress::TRY_AGAIN;
-use crate::client::state_home;
 use crate::model::time::Duration;
 
 /// How long a process may take to close its ports.
@@ -104,5 +104,5 @@ fn open(path: &Path) -> io::Result<File> {
 
 /// A home directory may be shared by several machines.
 fn folder() -> io::Result<PathBuf> {
-    Ok(state_home().join("gpuvine-forwards").join(hostname::get()?))
+    Ok(StateFolder::Forwards.path().join(hostname::get()?))
 }

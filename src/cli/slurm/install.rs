@@ -88,6 +88,13 @@ pub(crate) fn run(args: Args, printer: &Printer) -> Result<Exit, Failure> {
     })
 }
 
+/// The links that `gpuvine slurm install` has made in its usual folder.
+pub(in crate::cli) fn usual_links() -> Vec<PathBuf> {
+    let Ok(folder) = (Folder { to: None }).path() else { return Vec::new() };
+    let links = SLURM_COMMANDS.map(|name| folder.join(name));
+    links.into_iter().filter(|link| is_ours(link)).collect()
+}
+
 /// Refuses to replace other files, and to hide the programs in these folders.
 fn check(links: &[PathBuf], searched: &[PathBuf]) -> Result<(), Failure> {
     if let Some(other) = links.iter().find(|it| it.symlink_metadata().is_ok() && !is_ours(it)) {

@@ -11,7 +11,7 @@ use std::time::UNIX_EPOCH;
 use serde::{Deserialize, Serialize};
 
 use crate::client::job::JobOptions;
-use crate::client::{Error, state_home};
+use crate::client::{Error, StateFolder};
 use crate::content::hash;
 use crate::fs::stamp::Stamp;
 use crate::model::text::printable;
@@ -149,5 +149,5 @@ fn file_for(root: &Path) -> io::Result<PathBuf> {
     let birth = folder.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let identity =
         format!("{} {} {}", root.display(), folder.ino(), birth.unwrap_or_default().as_nanos());
-    Ok(state_home().join("gpuvine-auto").join(&hash(identity.as_bytes()).to_string()[..32]))
+    Ok(StateFolder::Answers.path().join(&hash(identity.as_bytes()).to_string()[..32]))
 }

@@ -107,7 +107,7 @@ impl Registry {
     pub(crate) fn of(root: &Path, client: &Client) -> Self {
         let socket = client.socket().canonicalize().unwrap_or_else(|_| client.socket().into());
         let name = hash(&[root.as_os_str().as_bytes(), socket.as_os_str().as_bytes()].join(&0));
-        let all = crate::client::state_home().join("gpuvine-shared");
+        let all = crate::client::StateFolder::SharedPaths.path();
         Self { folder: all.join(&name.to_string()[..16]) }
     }
 

@@ -23,7 +23,7 @@ pub(super) fn version(path: &[u8], Stamp { size, inode, modified, changed }: &St
 }
 
 /// A folder whose entries can be made again.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, strum::VariantArray)]
 pub(in crate::client) enum Cache {
     /// A file for each project, with the hashes of its files.
     Hashes,
@@ -41,7 +41,7 @@ pub(in crate::client) enum Cache {
 
 impl Cache {
     /// `None` if the user has no home directory.
-    pub(super) fn folder(self) -> Option<PathBuf> {
+    pub(in crate::client) fn folder(self) -> Option<PathBuf> {
         let name = match self {
             Self::Hashes => "gpuvine",
             Self::Git => "gpuvine-git",

@@ -20,7 +20,7 @@ use super::git::ignore_file;
 use super::rules::{GIT, OWN};
 use super::scan::LeftOut;
 use crate::best_effort;
-use crate::client::state_home;
+use crate::client::StateFolder;
 use crate::content::hash;
 use crate::model::files::Manifest;
 use crate::model::order::Order as _;
@@ -108,7 +108,7 @@ impl OnceIgnored {
 }
 
 fn folder() -> PathBuf {
-    state_home().join("gpuvine-ignored")
+    StateFolder::Ignored.path()
 }
 
 fn append<'a>(file: &Path, paths: impl Iterator<Item = &'a Vec<u8>>) -> io::Result<()> {

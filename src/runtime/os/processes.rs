@@ -156,6 +156,13 @@ fn tasks_folder(pid: u32) -> Option<PathBuf> {
     Some(PathBuf::from(OsStr::from_bytes(arguments.next()?)))
 }
 
+/// How many tasks are running whose folders are below this one.
+pub(crate) fn count_tasks_below(folder: &Path) -> usize {
+    let is_below = |pid: &u32| tasks_folder(*pid).is_some_and(|tasks| tasks.starts_with(folder));
+    let supervisors: BTreeSet<u32> = all().into_iter().filter_map(supervisor_of).collect();
+    supervisors.into_iter().filter(is_below).count()
+}
+
 /// The supervisor of a process that its supervisor has started.
 fn supervisor_of(pid: u32) -> Option<u32> {
     let parent = Stat::of(pid)?.parent;
