@@ -15,7 +15,6 @@ pub(crate) mod shield;
 pub(crate) mod site;
 mod strangers;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -217,7 +216,7 @@ async fn serve_connection<'a>(
         let answered = answer(request);
         Box::pin(async {
             let response = answered.await.unwrap_or_else(|error| refusal(&error));
-            Ok::<_, Infallible>(guard::readable_for(origin, response))
+            Ok::<_, !>(guard::readable_for(origin, response))
         })
     });
     let served = async {

@@ -11,6 +11,10 @@ jobs:
         with:
           # tests/e2e/upgrade builds the last release.
           fetch-depth: 0
+      - run: rustup update stable
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

@@ -1,6 +1,5 @@
 //! `gpuvine demo`
 
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, IsTerminal as _};
@@ -74,7 +73,8 @@ const LOAD_EVERY: Duration = Duration::from_secs(2);
 const SHELL: &str = "GPUVINE_DEMO_SHELL";
 
 /// The commands that would change the user's real setup.
-const SETUP_COMMANDS: [&str; 6] = ["demo", "init", "service", "ssh-config", "start", "up"];
+const SETUP_COMMANDS: [&str; 7] =
+    ["demo", "init", "service", "ssh-config", "start", "uninstall", "up"];
 
 /// How long the page may take to start, and the shell to end after a signal.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -145,7 +145,7 @@ pub(crate) async fn run(args: Args, printer: &Printer) -> Result<Exit, Failure> 
 
     let exit = tokio::select! {
         exit = shell(&mesh, &args.command, &mut signals) => exit,
-        never = simulate_load(&mesh) => match never {},
+        never = simulate_load(&mesh) => never,
     };
     let root = mesh.root().to_owned();
     let removing = spawn::blocking(move || drop(mesh));
@@ -210,7 +210,7 @@ async fn set_up(mesh: &mut Mesh) -> Result<String, Failure> {
 }
 
 /// Lets each GPU that has a job look busy.
-async fn simulate_load(mesh: &Mesh) -> Infallible {
+async fn simulate_load(mesh: &Mesh) -> ! {
     let client = mesh.client(LAPTOP);
     loop {
         let gpus = client.gpus().await.unwrap_or_default();

@@ -91,7 +91,7 @@ pub(super) async fn run(
     }
     printer.message(&format!("watching {}; press Ctrl-C to stop", syncer.source.root.display()));
     tokio::select! {
-        never = follow::watch(syncer, report, id, client) => match never {},
+        never = follow::watch(syncer, report, id, client) => never,
         exit = job_ended(id, globals, client) => {
             exit.inspect(|_| printer.message(&format!("job {id} has ended")))
         }

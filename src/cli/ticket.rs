@@ -3,7 +3,6 @@
 //! A ticket is a secret: error messages never contain it, and it is removed from the process's
 //! command line at startup.
 
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fmt;
 use std::fs::File;
@@ -43,9 +42,9 @@ impl fmt::Debug for Join {
 }
 
 impl FromStr for Join {
-    type Err = Infallible;
+    type Err = !;
 
-    fn from_str(text: &str) -> Result<Self, Infallible> {
+    fn from_str(text: &str) -> Result<Self, !> {
         Ok(match text.strip_prefix('@') {
             Some(path) => Self::File(path.into()),
             None if text == "-" => Self::Stdin,
@@ -88,7 +87,7 @@ impl Join {
         let arguments: Vec<OsString> = std::env::args_os().skip(1).map(hidden).collect();
         // The ticket fits in the pipe's buffer of 64 KiB, so the write does not block.
         if found && ticket.len() <= TEXT_MAX {
-            let again = || -> io::Result<Infallible> {
+            let again = || -> io::Result<!> {
                 let (stdin, mut ticket_in) = io::pipe()?;
                 ticket_in.write_all(ticket.as_bytes())?;
                 drop(ticket_in);

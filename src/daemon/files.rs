@@ -12,7 +12,6 @@ mod serving;
 mod turns;
 mod url_data;
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 
@@ -308,7 +307,7 @@ impl Files {
                     let why = format!("cannot copy its files from {home_name}: {error}");
                     refuse(why, matches!(error, FetchError::Disk(_) | FetchError::Stream(_)))
                 })?,
-                never = tell => match never {},
+                never = tell => never,
             }
         }
     }
@@ -383,7 +382,7 @@ pub(super) async fn tell_progress(
     left: watch::Receiver<u64>,
     from: &str,
     starting: &Starting,
-) -> Infallible {
+) -> ! {
     let mut start = None;
     loop {
         clock::sleep_until(Some(clock::now() + TELL_EVERY)).await;

@@ -293,5 +293,5 @@ fn sign(fields: &mut [(Value, Value)]) {
     let number = (0..=KEYS).find(is_signer).unwrap_or(1);
     let signed = SigningKey::from_bytes(&[number; 32]).sign(&[context, bytes].concat());
     *signer = Value::Bytes(key(number).id().0.into());
-    *signature = Value::Bytes(signed.to_vec());
+    *signature = Value::Bytes(signed.to_bytes().into());
 }

@@ -1,5 +1,7 @@
 //! Builds the swarm: transports and protocols.
 
+#![expect(unreachable_code, reason = "libp2p's derive also passes on the events that never occur")]
+
 use std::sync::Arc;
 use std::time::Duration;
 

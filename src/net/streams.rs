@@ -5,7 +5,6 @@
 //! in their connection's queue, and several can be opened at once.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::future::{Future as _, Ready, ready};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -203,7 +202,7 @@ impl Drop for Handler {
 }
 
 impl ConnectionHandler for Handler {
-    type FromBehaviour = Infallible;
+    type FromBehaviour = !;
     type ToBehaviour = (StreamProtocol, ConnectionStream);
     type InboundProtocol = Serve;
     type OutboundProtocol = ReadyUpgrade<StreamProtocol>;
@@ -236,8 +235,8 @@ impl ConnectionHandler for Handler {
         Poll::Ready(None)
     }
 
-    fn on_behaviour_event(&mut self, never: Infallible) {
-        match never {}
+    fn on_behaviour_event(&mut self, never: !) {
+        never
     }
 
     fn on_connection_event(
@@ -260,7 +259,7 @@ impl ConnectionHandler for Handler {
                     StreamUpgradeError::Timeout => NetError::Timeout,
                     StreamUpgradeError::NegotiationFailed => NetError::Unsupported,
                     StreamUpgradeError::Io(error) => NetError::Io(error),
-                    StreamUpgradeError::Apply(never) => match never {},
+                    StreamUpgradeError::Apply(never) => never,
                 };
                 let _ = info.answer.send(Err(error));
             }
@@ -284,8 +283,8 @@ impl UpgradeInfo for Serve {
 
 impl InboundUpgrade<Stream> for Serve {
     type Output = (StreamProtocol, Stream);
-    type Error = Infallible;
-    type Future = Ready<Result<Self::Output, Infallible>>;
+    type Error = !;
+    type Future = Ready<Result<Self::Output, !>>;
 
     fn upgrade_inbound(self, stream: Stream, protocol: StreamProtocol) -> Self::Future {
         ready(Ok((protocol, stream)))

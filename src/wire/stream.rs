@@ -337,7 +337,6 @@ fn prefix(len: usize) -> [u8; PREFIX] {
 mod tests {
     use std::net::Shutdown;
 
-    use tokio::io::AsyncReadExt as _;
     use tokio::net::UnixStream;
 
     use super::*;

@@ -105,7 +105,8 @@ def test_a_task_is_ended_before_its_gpu_takes_the_last_memory_of_the_machine(ser
         server.path("/opt/meminfo").write_text(memory)
 
     play(100)
-    fake = Path(os.environ["GPUVINE_BIN"]).parent / "deps/libfake_nvml.so"
+    builds = Path(os.environ["GPUVINE_BIN"]).parent.glob("build/fake-nvml/*/out/libfake_nvml.so")
+    fake = max(builds, key=os.path.getmtime)
     shutil.copy(fake, server.path("/opt"))
     server.path("/opt/libcuda.so.1").symlink_to(fake.name)
     server.run("sudo mount --bind /opt/meminfo /proc/meminfo; sudo gpuvine init")

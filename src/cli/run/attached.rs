@@ -129,15 +129,15 @@ impl Attached {
         let send_edits = async {
             let (edits, mut running) = (edits?, running.clone());
             let job = running.wait_for(Option::is_some).await.ok()?.as_ref()?.id.clone();
-            Some(Box::pin(edits.run(&job, client, printer)).await)
+            Box::pin(edits.run(&job, client, printer)).await
         };
         let (job, key) = (session.seen(), session.key.subscribe());
         let download = results.as_ref().map(|results| &results.own);
         let lasting = Lasting { client, printer, quiet, order, download, job, key };
         let exit = tokio::select! {
             exit = Box::pin(session.run(&submit, ports, results.as_ref())) => exit,
-            Some(never) = send_edits => match never {},
-            never = Box::pin(lasting.run(&submit)) => match never {},
+            Some(never) = send_edits => never,
+            never = Box::pin(lasting.run(&submit)) => never,
         };
         lasting.finish(session.has_printed_all()).await;
         let job = lasting.job.borrow().as_ref().map(|job| job.id.clone());

@@ -1,7 +1,6 @@
 //! Makes `gpuvine run` a window on its job once that job lasts: hands the job over, sends its input
 //! to whichever node is its home, and detaches it.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::io::{self, IsTerminal as _};
 
@@ -55,8 +54,8 @@ pub(super) struct Lasting<'a> {
 }
 
 impl Lasting<'_> {
-    pub(super) async fn run(&self, submit: &Submit) -> Infallible {
-        let Some(job) = until(self.job.clone(), |_| true).await else { return pending().await };
+    pub(super) async fn run(&self, submit: &Submit) -> ! {
+        let Some(job) = until(self.job.clone(), |_| true).await else { pending().await };
         let after = if submit.may_restart() { Duration::ZERO } else { LASTS_AFTER };
         let hand_over = async {
             let wanted = until(self.job.clone(), |job| job.details.is_to_detach);
@@ -157,7 +156,7 @@ pub(super) async fn feed(
     taken: &watch::Sender<u64>,
     client: &Client,
     seen: Seen,
-) -> Infallible {
+) -> ! {
     while let Some(JobView { id, home, .. }) = until(seen.clone(), |_| true).await {
         let connect_and_send = async {
             input.window.take(*taken.borrow());

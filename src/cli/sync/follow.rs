@@ -1,7 +1,5 @@
 //! Keeps sending edits to a job, whatever happens to the job or to the connection.
 
-use std::convert::Infallible;
-
 use tokio::time::timeout;
 
 use super::report::Report;
@@ -44,12 +42,7 @@ impl Following {
     }
 
     /// Sends edits to a job, and prints only warnings.
-    pub(in crate::cli) async fn run(
-        self,
-        job: &str,
-        client: &Client,
-        printer: &Printer,
-    ) -> Infallible {
+    pub(in crate::cli) async fn run(self, job: &str, client: &Client, printer: &Printer) -> ! {
         watch(Syncer::new(self.source, true), Report::new(printer, true), job, client).await
     }
 
@@ -63,7 +56,7 @@ impl Following {
     ) -> T {
         tokio::select! {
             done = work => done,
-            never = Box::pin(self.run(job, client, printer)) => match never {},
+            never = Box::pin(self.run(job, client, printer)) => never,
         }
     }
 
@@ -98,7 +91,7 @@ pub(super) async fn watch(
     mut report: Report<'_>,
     job: &str,
     client: &Client,
-) -> Infallible {
+) -> ! {
     loop {
         let round = Box::pin(round(&mut syncer, job, client));
         match report.unless_slow(job, round).await {

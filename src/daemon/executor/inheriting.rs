@@ -356,7 +356,7 @@ impl<'a> Inheriting<'a> {
         let tell = tell_progress(self.merge.left.subscribe(), &nodes, self.starting);
         tokio::select! {
             fetched = self.merge.fetch(needed, here, store, ends) => fetched,
-            never = tell => match never {},
+            never = tell => never,
         }
     }
 

@@ -230,7 +230,7 @@ impl Archive {
             return Ok(Arc::clone(database));
         }
         let create = || {
-            let file = FileBackend::new(open_private(&self.path)?)?;
+            let file = FileBackend::new(open_private(&self.path)?);
             Ok(redb::Builder::new().set_cache_size(CACHE).create_with_backend(file)?)
         };
         let until = clock::now() + RELEASED_WITHIN;

@@ -7,12 +7,14 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, BufWriter, Read, Seek as _, Write};
 
+use digest_io::IoWrapper;
 use flate2::Compression;
 use flate2::read::ZlibDecoder;
 use flate2::write::ZlibEncoder;
 use rustix::fs::FileType;
 use sha1::{Digest, Sha1};
 use sha2::Sha256;
+use sha2::digest::Update;
 
 use super::changes::Change;
 use super::copies::GIT;
@@ -123,7 +125,7 @@ impl WorkFolder {
     }
 
     /// The bundle names no prerequisites. `git fetch` checks that its user has the parents.
-    fn write_bundle<Hash: Digest + Write>(
+    fn write_bundle<Hash: Digest + Update>(
         &self,
         header: &str,
         added: &Added,
@@ -158,10 +160,10 @@ impl WorkFolder {
         }
         writer.flush()?;
 
-        let mut checksum = Hash::new();
+        let mut checksum = IoWrapper(Hash::new());
         bundle.seek(io::SeekFrom::Start(pack_start))?;
         io::copy(&mut bundle, &mut checksum)?;
-        bundle.write_all(&checksum.finalize())
+        bundle.write_all(&checksum.0.finalize())
     }
 }
 

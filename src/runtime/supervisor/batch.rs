@@ -164,7 +164,7 @@ mod tests {
     fn __supervisor() {
         let arguments: Vec<_> = std::env::args_os().collect();
         if arguments.get(1).is_some_and(|first| first == SUPERVISOR) {
-            supervisor_main(&arguments[2..]);
+            let _ = supervisor_main(&arguments[2..]);
         }
     }
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Times sweeps with and without `--share`, on a real daemon with two GPUs of the imitated driver.
 
-Example: testnet/bench/sharing/bench.py target/release/gpuvine target/debug/deps/libfake_nvml.so
+Example: testnet/bench/sharing/bench.py target/release/gpuvine target/debug/libfake_nvml.so
 """
 
 import argparse

@@ -109,12 +109,16 @@ pub(super) fn scenario_of(library: &Path) -> PathBuf {
 fn built() -> Result<PathBuf> {
     let program = env::current_exe()?;
     let name = format!("{DLL_PREFIX}fake_nvml{DLL_SUFFIX}");
-    // Test programs are in the folder `deps`, as the library is, and others one above. Only a build
-    // of this crate alone copies the library there, too, so that copy may be old.
-    let folders = program.parent().into_iter().flat_map(|it| [it.join("deps"), it.to_path_buf()]);
-    let mut places = folders.map(|folder| folder.join(&name));
-    places.find(|path| path.exists()).ok_or_else(|| {
-        let told = format!("{name} is not beside {}: build the workspace", program.display());
+    let builds = program.ancestors().find_map(|folder| {
+        // Cargo keeps a folder for each set of options with which it has built a crate.
+        folder.join("build/fake-nvml").read_dir().ok()
+    });
+
+    let libraries = builds.into_iter().flatten().flatten();
+    let libraries = libraries.map(|build| build.path().join("out").join(&name));
+    let dated = libraries.filter_map(|path| Some((path.metadata().ok()?.modified().ok()?, path)));
+    dated.max().map(|(_, newest)| newest).ok_or_else(|| {
+        let told = format!("{name} was not built with {}: build the workspace", program.display());
         Error::new(ErrorKind::NotFound, told)
     })
 }

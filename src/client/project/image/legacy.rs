@@ -4,6 +4,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use data_encoding::HEXLOWER;
+use digest_io::IoWrapper;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -40,9 +42,9 @@ pub(super) fn convert(folder: &Path) -> io::Result<()> {
 
 /// Links a file of the archive under its digest, and returns its descriptor.
 fn add_blob(folder: &Path, file: &Path, kind: &str) -> io::Result<Value> {
-    let (file, mut hasher) = (folder.join(file).canonicalize()?, Sha256::new());
+    let (file, mut hasher) = (folder.join(file).canonicalize()?, IoWrapper(Sha256::new()));
     let size = io::copy(&mut File::open(&file)?, &mut hasher)?;
-    let digest = format!("{:x}", hasher.finalize());
+    let digest = HEXLOWER.encode(&hasher.0.finalize());
     let blob = folder.join(BLOBS).join(&digest);
     if !blob.exists() {
         fs::hard_link(file, blob)?;

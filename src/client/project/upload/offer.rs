@@ -1,6 +1,5 @@
 //! Offers one manifest to the daemon, and decides how its contents travel.
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -107,14 +106,14 @@ impl Upload<'_> {
         let (bytes, count) = (contents.bytes, AtomicU64::new(0));
         let sent = tokio::select! {
             sent = serve.send_counting(contents, ends, &count) => sent,
-            never = self.tell_progress(bytes, &count) => match never {},
+            never = self.tell_progress(bytes, &count) => never,
         };
         let read = sent.map_err(|error| lost(&error))?;
         read.map_err(|unreadable| End::Again(changed(&unreadable.to_string())))
     }
 
     /// Tells the user from time to time how far a transfer of so many bytes is. Never returns.
-    async fn tell_progress(&self, all: u64, sent: &AtomicU64) -> Infallible {
+    async fn tell_progress(&self, all: u64, sent: &AtomicU64) -> ! {
         let (start, mut pause) = (clock::now(), TELL_FIRST);
         loop {
             clock::sleep_until((!self.quiet).then(|| clock::now() + pause)).await;

@@ -104,7 +104,8 @@ pub(super) fn get(
     if record.files != Files::Packed {
         return Ok(Some((record, None)));
     }
-    let found = read.open_table(OUTPUTS)?.get(key(task))?;
+    let table = read.open_table(OUTPUTS)?;
+    let found = table.get(key(task))?;
     let outputs = found.as_ref().map(|found| <[&[u8]; 2]>::from(found.value())).unwrap_or_default();
     let checked = [0, 1].map(|at| {
         let is_whole = sums.is_none_or(|sums| sums[at] == sum(outputs[at]));
