@@ -59,6 +59,7 @@ impl Node {
                 }
             } else {
                 self.on_job_input(jobs::Input::NodeReadmitted(node), turn);
+                self.note_if_temporary(node, turn);
             }
             self.controller.review_requests(node);
             self.tell_controller(controller::Input::FleetChanged(node), turn);

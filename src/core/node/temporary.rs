@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::{Effect, Node, Turn};
-use crate::core::jobs;
+use crate::core::jobs::{self, JobState};
 use crate::core::mesh::reporting;
 use crate::core::scheduler::controller;
 use crate::model::control::Message;
@@ -54,6 +54,11 @@ impl Node {
 
     pub(crate) fn is_temporary(&self, node: NodeId) -> bool {
         self.directory.platforms().is_temporary(node)
+    }
+
+    /// Whether the node of a grant is temporary. Its link shows that before its report arrives.
+    fn is_granted_as_temporary(&self, node: NodeId) -> bool {
+        self.is_temporary(node) || self.peer_rights.lacks_roles(node)
     }
 
     /// Whether a node is temporary and has left. Nothing shows it or waits for it.
@@ -114,11 +119,9 @@ impl Node {
 
     /// Writes into a job's record which of its nodes are temporary, before the job gets an input.
     pub(super) fn note_temporary(&mut self, input: &mut jobs::Input, now: Instant) {
-        let platforms = self.directory.platforms();
-        let is_temporary = |node: &NodeId| platforms.is_temporary(*node);
         match input {
             jobs::Input::Submit(spec, _) => {
-                let bound_to = spec.need.node.filter(is_temporary);
+                let bound_to = spec.need.node.filter(|node| self.is_temporary(*node));
                 spec.set_temporary_nodes(bound_to.into_iter().collect());
             }
             jobs::Input::Adopt(record) | jobs::Input::Recall(record)
@@ -134,8 +137,9 @@ impl Node {
                     _ => return,
                 };
                 let Some(first) = grants.first() else { return };
-                let nodes = grants.iter().map(|grant| grant.value().node).filter(is_temporary);
-                self.jobs.set_temporary_nodes(first.value().attempt_id(), nodes.collect());
+                let mut nodes: Vec<_> = grants.iter().map(|grant| grant.value().node).collect();
+                nodes.retain(|node| self.is_granted_as_temporary(*node));
+                self.jobs.set_temporary_nodes(first.value().attempt_id(), nodes);
             }
             _ => {}
         }
@@ -182,11 +186,21 @@ impl Node {
         }
     }
 
-    /// Writes into the records the awaited nodes that have turned out to be temporary.
+    /// A member has proven its rights. An offer reaches it only afterwards.
+    pub(super) fn note_if_temporary(&mut self, node: NodeId, turn: &mut Turn<'_>) {
+        if self.peer_rights.lacks_roles(node) {
+            self.note_late_temporary(turn);
+            self.temporary.look_later(turn.now);
+        }
+    }
+
+    /// Writes into the records the granted nodes that have turned out to be temporary.
     fn note_late_temporary(&mut self, turn: &mut Turn<'_>) {
         let mut unnoted = Vec::new();
         for (record, node) in self.jobs.waiting_for_nodes() {
-            if self.is_temporary(node) && !record.spec.details().temporary_nodes.contains(&node) {
+            let is_granted = !matches!(record.state, JobState::Waiting { .. });
+            let is_noted = record.spec.details().temporary_nodes.contains(&node);
+            if is_granted && !is_noted && self.is_granted_as_temporary(node) {
                 unnoted.push((record.spec.id, node));
             }
         }

@@ -56,6 +56,12 @@ impl PeerRights {
         self.proven.get(&node).map_or(self.unproven, |(rights, _)| *rights) == Rights::NONE
     }
 
+    /// Whether a node is a member that may neither run tasks nor submit, as a temporary node is.
+    pub(crate) fn lacks_roles(&self, node: NodeId) -> bool {
+        let proven = self.proven.get(&node).map(|(rights, _)| *rights);
+        proven.is_some_and(|rights| rights != Rights::NONE && !rights.node && !rights.submit)
+    }
+
     /// Whether a node may be the controller. A new node hears of the controller before it knows
     /// what that has proven.
     pub fn may_lead(&self, node: NodeId) -> bool {

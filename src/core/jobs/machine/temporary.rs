@@ -20,8 +20,8 @@ impl Jobs {
         }
     }
 
-    /// Stores that the node for which a job waits is temporary. A grant may arrive before the first
-    /// report of its node, and after a restart nobody may know that node any more.
+    /// Stores that the node for which a job waits is temporary. A grant may arrive before its
+    /// node is known, and after a restart nobody may know that node any more.
     pub(crate) fn add_temporary_node(
         &mut self,
         (job, node): (JobId, NodeId),
