@@ -116,7 +116,7 @@ fn end_processes(root: &Path) {
     loop {
         let mut left = processes::descendants(std::process::id());
         left.extend(commands_of_user(root));
-        left.extend(supervisors_with_tasks(root));
+        left.extend(daemons_with_tasks(root));
         processes::signal(&left, Signal::KILL);
         while rustix::process::wait(WaitOptions::NOHANG).is_ok_and(|ended| ended.is_some()) {}
 
@@ -144,17 +144,24 @@ fn commands_of_user(root: &Path) -> Vec<Pid> {
     found.into_iter().filter_map(processes::to_pid).collect()
 }
 
-/// The supervisors of a mesh, and their tasks. If their keeper was killed, they are the descendants
-/// of no other keeper.
-fn supervisors_with_tasks(root: &Path) -> Vec<Pid> {
-    let is_of_mesh = |pid: &u32| {
-        let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        let mut arguments = line.split(|byte| *byte == 0).skip(1).map(OsStr::from_bytes);
-        arguments.next() == Some(SUPERVISOR.as_ref())
-            && arguments.next().is_some_and(|tasks| Path::new(tasks).starts_with(root))
-    };
-    let supervisors = processes::all().into_iter().filter(is_of_mesh);
-    supervisors
-        .flat_map(|pid| processes::descendants(pid).into_iter().chain(processes::to_pid(pid)))
+/// The daemons and the supervisors of a mesh, and their descendants. If their keeper was killed,
+/// they are the descendants of no other keeper.
+fn daemons_with_tasks(root: &Path) -> Vec<Pid> {
+    let own = processes::all().into_iter().filter(|pid| is_daemon_or_supervisor(*pid, root));
+    own.flat_map(|pid| processes::descendants(pid).into_iter().chain(processes::to_pid(pid)))
         .collect()
+}
+
+/// Only the arguments tell, because both hide their program and their variables from their user.
+fn is_daemon_or_supervisor(pid: u32, root: &Path) -> bool {
+    let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let arguments: Vec<_> = line.split(|byte| *byte == 0).skip(1).map(OsStr::from_bytes).collect();
+    let is_in_mesh = |folder: &OsStr| Path::new(folder).starts_with(root);
+
+    match arguments[..] {
+        [first, tasks, ..] if first == SUPERVISOR => is_in_mesh(tasks),
+        _ => arguments.array_windows().any(|[option, folder, command]| {
+            *option == "--dir" && is_in_mesh(folder) && *command == "up"
+        }),
+    }
 }
