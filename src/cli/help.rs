@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use super::args::GLOBAL_OPTIONS;
 use super::exit::{Exit, Failure};
 use super::short_help::COMMON_OPTIONS;
+use crate::client::job::groups;
 
 /// The commands by what people do, the everyday ones first. `clap` cannot group subcommands.
 pub(super) const GROUPS: [(&str, &[&str]); 11] = [
@@ -73,25 +74,8 @@ pub(super) fn grouped(command: clap::Command) -> clap::Command {
     command.help_template(template)
 }
 
-/// The ids of the options of a job, in the order of the help.
-const OPTION_GROUPS: [(&str, &str); 10] = [
-    ("Common options", COMMON_OPTIONS),
-    (
-        "Hardware options",
-        "gpu_model gpu_mem gpu_cap share cpus node exclude filter exclusive no_temporary",
-    ),
-    ("File options", "project no_upload chdir sync no_sync out_shared fresh upload_max"),
-    ("Environment options", "deps refresh entrypoint shm_size service pass_key"),
-    ("Scheduling options", "after array each begin hold priority"),
-    ("Restart options", "retries no_retry_on restart_on preemptible grace signal"),
-    ("Multi-node options", "nodes ntasks_per_node keep_going label"),
-    ("Output options", "output error tty quiet notify notify_on"),
-    ("Submission options", "file explain auto no_auto"),
-    (GLOBAL_OPTIONS, "help"),
-];
-
-/// Sorts the options of a subcommand that submits a job into [`OPTION_GROUPS`]. The options that
-/// only this subcommand has come before those groups.
+/// Sorts the options of a subcommand that submits a job by their headings. The options that only
+/// this subcommand has come first, and then the common ones.
 pub(super) fn with_option_groups(command: clap::Command) -> clap::Command {
     let mut built = command.clone();
     built.build();
@@ -99,17 +83,16 @@ pub(super) fn with_option_groups(command: clap::Command) -> clap::Command {
     if !options.iter().any(|option| option.get_id() == "gpu_mem") {
         return command;
     }
-    for (heading, ids) in OPTION_GROUPS {
-        // The `--port` of `serve` is another option than that of `run`.
-        let ids = ids.split(' ').filter(|id| (command.get_name(), *id) != ("serve", "port"));
-        // Starting high puts `--help` after the other global options.
-        for (order, id) in (options.len()..).zip(ids) {
-            if let Some(at) = options.iter().position(|option| option.get_id() == id) {
-                let option = options.remove(at);
-                options.push(option.help_heading(heading).display_order(order));
-            }
-        }
+
+    // The `--port` of `serve` is another option than that of `run`.
+    let common =
+        COMMON_OPTIONS.split(' ').filter(|id| (command.get_name(), *id) != ("serve", "port"));
+    for (order, id) in common.enumerate() {
+        move_option(&mut options, id, "Common options", order);
     }
+    options.sort_by_key(place_in_groups);
+    move_option(&mut options, "help", GLOBAL_OPTIONS, groups::LAST);
+
     // `clap` prints headings in the order in which their options were added. A built command cannot
     // be reordered, so the sorted options replace the deferred definition.
     command
@@ -119,6 +102,21 @@ pub(super) fn with_option_groups(command: clap::Command) -> clap::Command {
         .disable_help_flag(true)
         .args(options)
         .groups(built.get_groups().cloned())
+}
+
+/// Moves an option to the end of the list, under a heading.
+fn move_option(options: &mut Vec<clap::Arg>, id: &str, heading: &'static str, order: usize) {
+    if let Some(at) = options.iter().position(|option| option.get_id() == id) {
+        let option = options.remove(at);
+        options.push(option.help_heading(heading).display_order(order));
+    }
+}
+
+/// The index of an option's group, and its place in that group. `None` outside of the groups.
+fn place_in_groups(option: &clap::Arg) -> Option<(usize, usize)> {
+    let heading = option.get_help_heading()?;
+    let group = groups::ALL.iter().position(|group| *group == heading)?;
+    Some((group, option.get_display_order()))
 }
 
 #[derive(Debug, clap::Args)]

@@ -28,6 +28,7 @@ use super::{attach, secret, terminal};
 use crate::api::Code;
 use crate::api::client::Client;
 use crate::client::history::Submission;
+use crate::client::job::groups;
 use crate::client::job::{Job, JobOptions, Merge as _, merge_fields};
 use crate::client::slurm::job::rejection_hint;
 use crate::client::sources::{self, job_file};
@@ -52,7 +53,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     pub(super) job: JobOptions,
     /// Read options and the command from a TOML file; the command line overrides it
-    #[arg(long, value_name = "JOB.TOML")]
+    #[arg(long, value_name = "JOB.TOML", help_heading = groups::SUBMISSION)]
     pub(super) file: Option<PathBuf>,
     #[command(flatten)]
     pub(super) view: View,
@@ -62,24 +63,24 @@ pub(crate) struct Args {
 #[derive(Debug, Default, clap::Args)]
 pub(super) struct View {
     /// Prefix each line of output with the rank of the node that printed it
-    #[arg(short, long)]
+    #[arg(short, long, help_heading = groups::SEVERAL_NODES)]
     pub(super) label: bool,
     /// Forward a port of the job to this machine; 9000:8888 makes the job's port 8888 available as
     /// port 9000; can be repeated
     #[arg(short, long, value_name = "[LOCAL:]PORT")]
     pub(super) port: Vec<Ports>,
     /// Keep sending your edits of the project to the running job [default with a terminal]
-    #[arg(long, overrides_with = "no_sync")]
+    #[arg(long, overrides_with = "no_sync", help_heading = groups::FILES)]
     pub(super) sync: bool,
     /// Do not send your edits to a shell or to a job with --tty
-    #[arg(long, overrides_with = "sync")]
+    #[arg(long, overrides_with = "sync", help_heading = groups::FILES)]
     pub(super) no_sync: bool,
     /// Submit nothing: show what would be installed, sent and brought back, and which node and GPUs
     /// the job would get if the queue were empty
-    #[arg(long)]
+    #[arg(long, help_heading = groups::SUBMISSION)]
     pub(super) explain: bool,
     /// Print only warnings and the job's output
-    #[arg(short, long)]
+    #[arg(short, long, help_heading = groups::OUTPUT)]
     pub(super) quiet: bool,
 }
 

@@ -15,6 +15,7 @@ use super::services::last_lines;
 use crate::api::client::Client;
 use crate::api::services::ServiceView;
 use crate::api::{Code, JobStatus, JobView, messages};
+use crate::client::job::groups;
 use crate::client::job::{JobOptions, Merge as _, merge_fields};
 use crate::client::progress::TRY_AGAIN;
 use crate::client::sources::job_file;
@@ -80,13 +81,13 @@ pub(crate) struct Args {
     #[arg(long, value_parser = parse_duration, value_name = "TIME")]
     max_wait: Option<Duration>,
     /// Read options and the command from a TOML file; the command line overrides it
-    #[arg(long, value_name = "JOB.TOML")]
+    #[arg(long, value_name = "JOB.TOML", help_heading = groups::SUBMISSION)]
     file: Option<PathBuf>,
     /// Submit nothing: say which node and GPUs a replica would get
-    #[arg(long)]
+    #[arg(long, help_heading = groups::SUBMISSION)]
     explain: bool,
     /// Print only warnings
-    #[arg(short, long)]
+    #[arg(short, long, help_heading = groups::OUTPUT, display_order = groups::LAST - 1)]
     quiet: bool,
     #[command(flatten)]
     job: JobOptions,

@@ -26,6 +26,7 @@ use crate::api::client::Client;
 use crate::api::{Code, Explained, JobStatus, JobView, Results, Submit};
 use crate::api::{ExpectedEnd, NodeView, SubmitFiles, messages};
 use crate::content::hash;
+use crate::model::command_line::{JobOption, Needs};
 use crate::model::compat::features::Release;
 use crate::model::compat::task::{ResultFiles, TaskOptions};
 use crate::model::image::{RegistryLogin, registry_of};
@@ -160,27 +161,31 @@ impl Sender<'_> {
         }
     }
 
-    /// An earlier daemon would drop what it does not know, as the submitter or as the home.
-    async fn check_services(&self, job: &Job) -> Result<(), Error> {
-        if job.details.service.is_none() && job.options.service.is_empty() {
-            return Ok(());
+    /// Refuses a job with an option that a daemon of an earlier release would drop.
+    async fn check_versions(&self, job: &Job) -> Result<(), Error> {
+        if job.details.service.is_some() {
+            self.require("services need", Needs::AllNodes(Release::V0_2)).await?;
         }
-        let nodes = self.client.until_answered(async |it| it.nodes().await).await?;
-        let Some(earlier) = nodes.iter().find(|node| node.holds_back_jobs()) else { return Ok(()) };
-        let told =
-            format!("services need gpuvine 0.2, but {} has {}", earlier.name, earlier.version);
-        Err(Code::OldDaemon.error(printable(&told)).hint("run `gpuvine upgrade`").into())
+        let options: Vec<_> = JobOption::of(&job.details_with_options()).collect();
+        for option in options {
+            self.require(&format!("--{} needs", option.name), option.needs).await?;
+        }
+        Ok(())
     }
 
-    /// An earlier daemon would drop `--no-temporary`, and pass the job on without it.
-    async fn check_no_temporary(&self, job: &Job) -> Result<(), Error> {
-        if !job.options.no_temporary {
-            return Ok(());
-        }
+    async fn require(&self, who_needs: &str, needs: Needs) -> Result<(), Error> {
+        let (release, is_involved): (_, fn(&NodeView) -> bool) = match needs {
+            Needs::Nothing => return Ok(()),
+            Needs::OwnDaemon(release) => (release, |node| node.me),
+            Needs::AllNodes(release) => (release, NodeView::may_meet_jobs),
+        };
         let nodes = self.client.until_answered(async |client| client.nodes().await).await?;
-        let is_earlier = |node: &&NodeView| node.me && Release::of(&node.version) < Release::V0_4;
-        let Some(own) = nodes.iter().find(is_earlier) else { return Ok(()) };
-        let told = format!("--no-temporary needs gpuvine 0.4, but this daemon has {}", own.version);
+        let mut involved = nodes.into_iter().filter(is_involved);
+        let Some(node) = involved.find(|node| Release::of(&node.version) < release) else {
+            return Ok(());
+        };
+
+        let told = format!("{who_needs} gpuvine {release}, but {} has {}", node.name, node.version);
         Err(Code::OldDaemon.error(printable(&told)).hint("run `gpuvine upgrade`").into())
     }
 

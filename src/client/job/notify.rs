@@ -8,6 +8,7 @@ use std::fmt;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
+use super::groups;
 use super::merge_fields;
 use crate::api::{NotifyEvent, NotifyUrl, SubmitNotify};
 use crate::client::Error;
@@ -30,10 +31,12 @@ pub(crate) struct NotifyOptions {
     /// variable or secret GPUVINE_NOTIFY]
     // Parsed later, because clap prints the values that it cannot parse.
     #[arg(long, value_name = "URL")]
+    #[arg(help_heading = groups::OUTPUT, display_order = groups::LAST)]
     notify: Option<String>,
     /// When to notify, as a comma-separated list: start, end (with any result), fail [default:
     /// start,end]
     #[arg(long, value_parser = events, value_name = "EVENTS")]
+    #[arg(help_heading = groups::OUTPUT, display_order = groups::LAST)]
     notify_on: Option<Events>,
     /// The secret with the name [`VARIABLE`].
     #[arg(skip)]

@@ -19,15 +19,25 @@ use crate::model::terms::GRACE_SECS;
 use crate::model::text::printable;
 
 impl Job {
+    /// Its details, with the values of the options that are among those.
+    pub(crate) fn details_with_options(&self) -> Details {
+        let options = &self.options;
+        let mut details = Details {
+            grace_secs: options.preemptible.then(|| options.grace.unwrap_or(GRACE_SECS)),
+            calls: options.service.clone(),
+            passes_key: options.pass_key,
+            no_retry_on: options.no_retry_on,
+            in_place: self.setup.is_in_place,
+            ..self.details.clone()
+        };
+        details.requirements.avoids_temporary = options.no_temporary;
+        details
+    }
+
     /// The request to the daemon, without files.
     pub(crate) fn request(self) -> Result<Submit, Error> {
+        let details = self.details_with_options();
         let Self { options: mut args, script_name, typed, is_for_slurm, starts_steps, .. } = self;
-        let grace_secs = args.preemptible.then(|| args.grace.unwrap_or(GRACE_SECS));
-        let calls = std::mem::take(&mut args.service);
-        let (passes_key, in_place) = (args.pass_key, self.setup.is_in_place);
-        let details = Details { grace_secs, calls, passes_key, in_place, ..self.details };
-        let mut details = Details { no_retry_on: args.no_retry_on, ..details };
-        details.requirements.avoids_temporary = args.no_temporary;
         processes::add_up(&mut args, starts_steps)?;
         let typed = if typed.is_empty() { args.command.clone() } else { typed };
         let program = typed.first().map(|program| program.to_string_lossy().into_owned());

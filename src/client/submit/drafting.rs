@@ -142,21 +142,11 @@ impl Sender<'_> {
     /// Checks the options that concern no files.
     async fn check(&self, job: &mut Job) -> Result<(), Error> {
         sweep::check(job)?;
-        if job.details.sweep.is_some()
-            && let Some(node) = self.client.older_than(Release::V0_5).await?
-        {
-            let told = format!("--each needs gpuvine 0.5, but {} has {}", node.name, node.version);
-            return Err(Code::OldDaemon
-                .error(printable(&told))
-                .hint("run `gpuvine upgrade`")
-                .into());
-        }
+        self.check_versions(job).await?;
         job.options.detach |= job.options.array.is_some();
         // As in Slurm, the job does not wait. It may be a mistake in the date.
         let past = job.options.begin.take_if(|begin| *begin < clock::wall());
         job.setup.uses_scripts = self.needs_scripts(job).await?;
-        self.check_services(job).await?;
-        self.check_no_temporary(job).await?;
 
         let options = &job.options;
         if let Some(begin) =

@@ -226,6 +226,12 @@ impl Features {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Release(u32, u32);
 
+impl std::fmt::Display for Release {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}.{}", self.0, self.1)
+    }
+}
+
 impl Release {
     pub(crate) const V0_2: Self = Self(0, 2);
     pub(crate) const V0_4: Self = Self(0, 4);

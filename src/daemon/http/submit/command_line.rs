@@ -5,7 +5,7 @@ use data_encoding::BASE64;
 
 use crate::api::Submit;
 use crate::core::jobs::ExpectedEnd;
-use crate::model::command_line::{CommandLine, Details};
+use crate::model::command_line::{CommandLine, Details, JobOption, time_text};
 use crate::model::compat::task::ResultFiles;
 use crate::model::memory_size;
 use crate::model::service::Service;
@@ -19,10 +19,10 @@ const PROCESSES: &str = "SLURM_NTASKS_PER_NODE";
 pub(in crate::daemon::http) fn command_line(submit: &Submit) -> CommandLine {
     let option = |name: &str, value: Option<String>| value.map(|value| format!("--{name}={value}"));
     let flag = |name: &str, is_set: bool| is_set.then(|| format!("--{name}"));
-    let contact = submit.contact_limit.map(|limit| format!("node-loss:{}", time(limit.0)));
+    let contact = submit.contact_limit.map(|limit| format!("node-loss:{}", time_text(limit.0)));
     let image = submit.image.as_ref();
     let priority = (submit.priority != 0).then(|| submit.priority.to_string());
-    let (machine, grace) = (submit.machine, submit.details.grace_secs);
+    let machine = submit.machine;
     let options = [
         flag("detach", submit.detached && submit.array.is_none()),
         option("name", (!submit.name.is_empty()).then(|| submit.name.clone())),
@@ -36,7 +36,7 @@ pub(in crate::daemon::http) fn command_line(submit: &Submit) -> CommandLine {
         option("cpus", (machine.cpus > 0).then(|| machine.cpus.to_string())),
         option("mem", (machine.memory_bytes > 0).then(|| memory_size::text(machine.memory_bytes))),
         flag("share", submit.shared),
-        option("time", submit.time_limit.map(|limit| time(limit.secs))),
+        option("time", submit.time_limit.map(|limit| time_text(limit.secs))),
         option(
             "signal",
             submit.time_limit.and_then(|limit| limit.warning).map(|warning| {
@@ -48,11 +48,7 @@ pub(in crate::daemon::http) fn command_line(submit: &Submit) -> CommandLine {
         flag("hold", submit.held),
         option("array", submit.array.clone()),
         option("retries", submit.retries.map(|retries| retries.to_string())),
-        option("no-retry-on", submit.details.no_retry_on.map(|code| code.to_string())),
         option("restart-on", contact),
-        flag("no-temporary", submit.details.requirements.avoids_temporary),
-        flag("preemptible", grace.is_some()),
-        option("grace", grace.map(|secs| time(secs.into()))),
         option("priority", priority),
         option("chdir", submit.chdir.as_ref().map(text)),
         flag("tty", submit.terminal),
@@ -87,9 +83,8 @@ pub(in crate::daemon::http) fn command_line(submit: &Submit) -> CommandLine {
     let words = if submit.typed.is_empty() { &submit.args } else { &submit.typed };
     let command = ["--".to_owned()].into_iter().chain(words.iter().map(text));
     let mut options: Vec<_> = options.into_iter().flatten().collect();
-    let each = submit.details.sweep.iter().flat_map(|sweep| &sweep.each);
-    options.extend(each.map(|each| format!("--each={each}")));
-    add_services(&submit.details, &mut options);
+    options.extend(JobOption::of(&submit.details).flat_map(|option| option.words(&submit.details)));
+    add_serving(&submit.details, &mut options);
     let options = options.into_iter().chain(after).chain(results).chain(data).chain(env);
     let details = details(submit);
     CommandLine { details, ..CommandLine::new(options.chain(command), submit.directory.clone()) }
@@ -108,10 +103,8 @@ fn details(submit: &Submit) -> Details {
     details
 }
 
-/// Adds `--service`, and replaces what makes a service an array by the options of `gpuvine serve`.
-fn add_services(details: &Details, options: &mut Vec<String>) {
-    options.extend(details.calls.iter().map(|name| format!("--service={name}")));
-    options.extend(details.passes_key.then(|| "--pass-key".to_owned()));
+/// Replaces what makes a service an array by the options of `gpuvine serve`.
+fn add_serving(details: &Details, options: &mut Vec<String>) {
     let Some(Service { spec, .. }) = details.service.as_deref() else { return };
     options
         .retain(|option| !option.starts_with("--array=") && !option.starts_with("--restart-on="));
@@ -122,9 +115,10 @@ fn add_services(details: &Details, options: &mut Vec<String>) {
     options.extend(spec.models.iter().map(|name| format!("--model={name}")));
     options.push(format!("--replicas={}-{}", spec.least, spec.most));
     options.push(format!("--concurrency={}", spec.concurrency));
-    options.extend((spec.least < spec.most).then(|| format!("--idle={}", time(spec.idle_secs))));
-    options.push(format!("--start-timeout={}", time(spec.start_secs)));
-    options.push(format!("--max-wait={}", time(spec.wait_secs)));
+    options
+        .extend((spec.least < spec.most).then(|| format!("--idle={}", time_text(spec.idle_secs))));
+    options.push(format!("--start-timeout={}", time_text(spec.start_secs)));
+    options.push(format!("--max-wait={}", time_text(spec.wait_secs)));
 }
 
 /// The value of `--ntasks-per-node`.
@@ -140,15 +134,6 @@ fn processes(submit: &Submit) -> Option<String> {
 fn text(encoded: &String) -> String {
     let word = BASE64.decode(encoded.as_bytes()).unwrap_or_default();
     String::from_utf8_lossy(&word).into_owned()
-}
-
-/// A number of seconds in the largest unit that fits.
-fn time(secs: u64) -> String {
-    match secs {
-        secs if secs % 3_600 == 0 => format!("{}h", secs / 3_600),
-        secs if secs % 60 == 0 => format!("{}m", secs / 60),
-        secs => format!("{secs}s"),
-    }
 }
 
 #[cfg(test)]
