@@ -41,6 +41,7 @@ use std::fs::{File, TryLockError};
 
 pub(crate) use self::error::{Error, ErrorKind, explain_numbers};
 pub(crate) use self::folders::{StateFolder, folders_of_user, user_folder};
+use crate::clock::Wait;
 use crate::model::time::Duration;
 
 /// The variable that all processes of `gpuvine demo` have. Its value is the demo's directory.
@@ -51,8 +52,9 @@ const LOCK_AGAIN: Duration = Duration::from_millis(20);
 
 /// Waits for the exclusive lock of a file. On a file system without locks, it returns at once.
 async fn locked(file: File) -> File {
+    let mut wait = Wait::new("the lock of a file", LOCK_AGAIN);
     while matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
-        tokio::time::sleep(LOCK_AGAIN).await;
+        wait.pause().await;
     }
     file
 }

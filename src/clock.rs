@@ -3,6 +3,8 @@
 //! Timers use `CLOCK_BOOTTIME`, which includes the time that the machine was suspended. Systems
 //! without it (macOS) use the monotonic clock. Wall-clock time is only for people and expiry dates.
 
+mod wait;
+
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::sync::OnceLock;
@@ -10,6 +12,7 @@ use std::sync::OnceLock;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 
+pub(crate) use self::wait::Wait;
 use crate::model::time::{Duration, Instant, WallTime};
 
 /// A time in the time zone of this machine, or of the variable `TZ`.

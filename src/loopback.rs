@@ -14,13 +14,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use tokio::time::sleep;
 
 use self::keeper::{FOLDER_PREFIX, Order};
 pub(crate) use self::keeper::{KEEPER, keeper_main};
 use crate::api::client::Client;
 use crate::client::DEMO;
 use crate::clock;
+use crate::clock::Wait;
 use crate::model::time::Duration;
 
 /// How long a daemon may take to start, and how often it is asked meanwhile.
@@ -158,6 +158,7 @@ impl Mesh {
     ) -> Result<T> {
         let client = self.client(node);
         let give_up_at = clock::now() + READY_WITHIN;
+        let mut wait = Wait::new("a daemon of the demo", ASK_EVERY);
         while clock::now() < give_up_at {
             if let Some(answer) = ask(&client).await {
                 return Ok(answer);
@@ -167,7 +168,7 @@ impl Mesh {
             if let Some(why) = log.lines().find_map(|line| line.strip_prefix("gpuvine: ")) {
                 bail!("the daemon of {node} has not started: {why}");
             }
-            sleep(ASK_EVERY).await;
+            wait.pause().await;
         }
         bail!("the daemon of {node} was not ready within {} seconds", READY_WITHIN.as_secs())
     }

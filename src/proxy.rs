@@ -40,6 +40,7 @@ use self::strangers::Strangers;
 use crate::api::client::ClientError;
 use crate::api::json::Json;
 use crate::api::{ApiError, Code};
+use crate::clock::Wait;
 use crate::model::service_call::{Intent, Purpose};
 use crate::model::time::Duration;
 use crate::warnings;
@@ -94,12 +95,13 @@ fn of_daemon(error: ClientError) -> ApiError {
 }
 
 pub(crate) async fn accept(listeners: &[TcpListener]) -> TcpStream {
+    let mut wait = Wait::new("a listener to accept connections again", TRY_AGAIN);
     loop {
         let accepts = listeners.iter().map(|listener| Box::pin(listener.accept()));
         match select_all(accepts).await.0 {
             Ok((stream, _)) => return stream,
             // For example too many open files.
-            Err(_) => sleep(TRY_AGAIN).await,
+            Err(_) => wait.pause().await,
         }
     }
 }

@@ -5,6 +5,7 @@ use std::os::fd::OwnedFd;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::net::UnixStream;
 
+use crate::clock::Wait;
 use crate::model::time::Duration;
 
 /// How often to check whether the process has ended.
@@ -36,8 +37,9 @@ impl Process {
             return self.connection.readable().await;
         };
         let now = Timespec { tv_sec: 0, tv_nsec: 0 };
+        let mut wait = Wait::new("the end of the daemon", POLL_INTERVAL);
         while poll(&mut [PollFd::new(pidfd, PollFlags::IN)], Some(&now))? == 0 {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            wait.pause().await;
         }
         Ok(())
     }

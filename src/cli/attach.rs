@@ -14,6 +14,7 @@ use crate::api::client::Client;
 use crate::api::client::FOLLOW_AGAIN;
 use crate::api::messages;
 use crate::client::job::output::OutputOptions;
+use crate::clock::Wait;
 use crate::results::unnamed::tell_missing_files;
 use crate::signals::Signals;
 
@@ -61,9 +62,10 @@ pub(crate) async fn run(
         register(&args.files, &args.job, Some(std::process::id()), client).await;
     }
     let (home, job) = client.until_answered(async |it| it.find(&args.job).await).await?;
+    let mut wait = Wait::new("the node of an ended job", FOLLOW_AGAIN);
     // A follower that starts again would replace what the one before has written by a message.
     while args.background && job.state.is_ended() && client.is_node_away(&job).await {
-        tokio::time::sleep(FOLLOW_AGAIN).await;
+        wait.pause().await;
     }
     if args.background && job.files_removed.is_some() {
         client.set_follower(&job.id, None).await;

@@ -16,6 +16,7 @@ use super::output::Printer;
 use crate::api::client::Client;
 use crate::api::{Code, GpuStatus};
 use crate::client::progress::{Notice, TRY_AGAIN};
+use crate::clock::Wait;
 use crate::gpu::simulated::LOAD_FILE;
 use crate::loopback::Mesh;
 use crate::model::time::Duration;
@@ -229,6 +230,7 @@ async fn simulate_load(mesh: &Mesh) -> ! {
 }
 
 async fn link_in(log: &Path) -> String {
+    let mut wait = Wait::new("the link of the page", TRY_AGAIN / 10);
     loop {
         let text = fs::read_to_string(log).unwrap_or_default();
         if text.starts_with("http")
@@ -236,7 +238,7 @@ async fn link_in(log: &Path) -> String {
         {
             return link.to_owned();
         }
-        sleep(TRY_AGAIN / 10).await;
+        wait.pause().await;
     }
 }
 

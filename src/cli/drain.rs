@@ -1,15 +1,14 @@
 //! `gpuvine drain` and `gpuvine undrain`
 
-use tokio::time::sleep;
-
 use super::exit::{Exit, Failure};
 use super::output::Printer;
 use crate::api::admin::Drained;
 use crate::api::client::Client;
 use crate::api::disk::{DiskItem, DiskKind, DiskQuery, NodeDisk};
 use crate::api::{Code, Drain, NodeStatus, NodeView, messages};
-use crate::client::progress::{Notice, TRY_AGAIN};
+use crate::client::progress::Notice;
 use crate::clock;
+use crate::clock::Wait;
 use crate::model::time::Duration;
 
 /// How long the homes of waiting jobs may take to say that they copy the results of a node. After
@@ -103,6 +102,7 @@ async fn until_copied(node: &NodeView, client: &Client, printer: &Printer) -> Re
     }
     let mut notice = Notice::new(printer, false);
     let mut until = clock::now() + COPYING_BEGINS_WITHIN;
+    let mut wait = Wait::short("the files of a node to move");
     while clock::now() < until {
         let mut jobs = "other jobs".to_owned();
         if let Some(disk) = disk_of(node, client).await {
@@ -113,7 +113,7 @@ async fn until_copied(node: &NodeView, client: &Client, printer: &Printer) -> Re
             }
         }
         let what = || format!("waiting until no job needs {} for the results of {jobs}", node.name);
-        notice.during(what, sleep(TRY_AGAIN)).await;
+        notice.during(what, wait.pause()).await;
     }
     let why = format!("{} is drained, but its files have not moved to another server", node.name);
     let hint = "release or cancel the jobs that need them, or let those jobs wait for this node";

@@ -24,8 +24,9 @@ use super::output::Printer;
 use super::stderr;
 use crate::api::client::{Attached, Client, ClientError};
 use crate::api::{Code, messages};
-use crate::client::progress::{Notice, TRY_AGAIN};
+use crate::client::progress::Notice;
 use crate::clock;
+use crate::clock::Wait;
 use crate::model::time::Duration;
 use crate::proxy::accept;
 use crate::proxy::local_peer;
@@ -277,6 +278,7 @@ async fn reach<T>(
     request: impl AsyncFn(&Client, &str) -> Result<T, ClientError>,
 ) -> Result<Option<T>, ClientError> {
     let until = clock::now() + REACHED_WITHIN;
+    let mut wait = Wait::short("the port of a job");
     loop {
         let error = match client.at_home(job, &request).await {
             Ok(done) => return Ok(Some(done)),
@@ -292,12 +294,13 @@ async fn reach<T>(
         if !(is_early && waits || is_temporary && clock::now() < until) {
             return Err(error);
         }
-        tokio::time::sleep(TRY_AGAIN).await;
+        wait.pause().await;
     }
 }
 
 /// Waits until the job has ended or has left this node. Returns whether it continues.
 async fn ended(client: &Client, job: &str, node: Option<String>) -> bool {
+    let mut wait = Wait::short("the home of a job with a forwarded port");
     loop {
         match client.at_home(job, async |home, job| home.wait(job).await).await {
             Ok(job) if job.state.is_ended() => return false,
@@ -305,7 +308,7 @@ async fn ended(client: &Client, job: &str, node: Option<String>) -> bool {
             Ok(_) => {}
             // The job is unknown: there is nothing to forward to.
             Err(error) if !error.is_temporary() => return false,
-            Err(_) => tokio::time::sleep(TRY_AGAIN).await,
+            Err(_) => wait.pause().await,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! `gpuvine leave`
 
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::drain::name_only_copies;
 use super::exit::{Exit, Failure};
@@ -9,6 +9,7 @@ use crate::api::client::{Client, ClientError};
 use crate::api::{Code, NodeStatus, NodeView};
 use crate::client::progress::Notice;
 use crate::clock;
+use crate::clock::Wait;
 use crate::model::time::Duration;
 
 /// How long the daemon may take to stop: it writes its state to disk first.
@@ -68,8 +69,9 @@ pub(super) async fn stop(client: &Client, printer: &Printer) -> Result<(), Failu
 /// or its results to other nodes, which has limits of its own.
 async fn until_stuck(client: &Client) {
     let mut until = clock::now() + STOPS_WITHIN;
+    let mut wait = Wait::new("the daemon to stop", LOOK_EVERY);
     while clock::now() < until {
-        sleep(LOOK_EVERY).await;
+        wait.pause().await;
         if drained_self(client).await.is_some() {
             until = clock::now() + STOPS_WITHIN;
         }

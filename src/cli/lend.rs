@@ -10,6 +10,7 @@ use crate::api::client::Client;
 use crate::api::lending::{Hours, LendingChange, LendingView, Schedule};
 use crate::api::messages;
 use crate::client::progress::Notice;
+use crate::clock::Wait;
 use crate::model::time::Duration;
 
 const ASK_AGAIN: Duration = Duration::from_millis(200);
@@ -101,10 +102,11 @@ pub(crate) async fn reclaim(
         ));
     }
     let mut notice = Notice::new(printer, now);
+    let mut wait = Wait::new("preempted jobs to save", ASK_AGAIN);
     while !view.preemptible_jobs.is_empty() && view.closed_because.is_some() {
         let jobs = messages::list(&view.preemptible_jobs);
         let told = || format!("waiting for {jobs} to save; `gpuvine reclaim --now` does not wait");
-        notice.during(told, tokio::time::sleep(ASK_AGAIN)).await;
+        notice.during(told, wait.pause()).await;
         view = client.lending(None).await?;
     }
     show(&view, printer)

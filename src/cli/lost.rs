@@ -8,6 +8,7 @@ use crate::api::client::{Client, ClientError};
 use crate::api::{Code, NodeStatus, NodeView};
 use crate::client::progress::Notice;
 use crate::clock;
+use crate::clock::Wait;
 use crate::model::time::Duration;
 
 /// How long the other server may take to notice a crash, and the time between two requests.
@@ -45,14 +46,13 @@ pub(crate) async fn run(
     let (mut notice, asked) = (Notice::new(printer, false), clock::now());
     let mut continued = Continued { jobs: 0 };
     for id in ids {
+        let mut wait = Wait::new("the daemon to miss a server", ASK_AGAIN);
         continued.jobs += loop {
             match client.declare_lost(id.clone(), cut_off).await {
                 Err(ClientError::Api(error))
                     if error.is(Code::NotLost) && clock::now() < asked + NOTICED_WITHIN =>
                 {
-                    notice
-                        .during(|| format!("waiting: {error}"), tokio::time::sleep(ASK_AGAIN))
-                        .await;
+                    notice.during(|| format!("waiting: {error}"), wait.pause()).await;
                 }
                 answer => break answer?.jobs,
             }

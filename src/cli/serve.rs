@@ -17,10 +17,10 @@ use crate::api::services::ServiceView;
 use crate::api::{Code, JobStatus, JobView, messages};
 use crate::client::job::groups;
 use crate::client::job::{JobOptions, Merge as _, merge_fields};
-use crate::client::progress::TRY_AGAIN;
 use crate::client::sources::job_file;
 use crate::client::submit::Sender;
 use crate::clock;
+use crate::clock::Wait;
 use crate::model::array::{Array, Indexes};
 use crate::model::service::{Service, ServiceSpec};
 use crate::model::time::{Duration, parse_duration};
@@ -241,6 +241,7 @@ async fn listed(
 ) -> Result<ServiceView, Failure> {
     let mut reason = (String::new(), None);
     let mut round = 0_u64;
+    let mut wait = Wait::short("a service to be ready");
     loop {
         round += 1;
         // Changes usually come by themselves.
@@ -269,7 +270,7 @@ async fn listed(
                     .await?;
             }
         }
-        tokio::time::sleep(TRY_AGAIN).await;
+        wait.pause().await;
     }
 }
 

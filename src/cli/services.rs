@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 
 use futures::future::join_all;
 use serde_json::json;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::exit::{Exit, Failure};
 use super::output::{Narrow, Printer};
@@ -14,8 +14,9 @@ use crate::api::client::{Client, OutputReader, Wanted};
 use crate::api::services::{ServiceView, choose};
 use crate::api::{Code, JobView, NodeStatus, NodeView, messages};
 use crate::client::job::JobOptions;
-use crate::client::progress::{Notice, TRY_AGAIN};
+use crate::client::progress::Notice;
 use crate::client::service_data::left_data;
+use crate::clock::Wait;
 use crate::model::results::DeliveryState;
 use crate::model::shell_command::ShellCommand;
 use crate::model::stream::Latest;
@@ -285,14 +286,16 @@ async fn stop(name: &str, client: &Client, printer: &Printer) -> Result<Exit, Fa
     let client = client.anywhere();
     let end = async |job: &String| {
         client.at_home(job, async |home, job| home.cancel(job, false).await).await?;
+        let mut wait = Wait::short("a service to end");
         while !client.find(job).await?.1.state.is_ended() {
-            sleep(TRY_AGAIN).await;
+            wait.pause().await;
         }
+        let mut wait = Wait::short("the results of a service");
         // Only the machine that has started it gets its data.
         while let Some(results) = client.job(job).await.ok().and_then(|job| job.results) {
             match results {
                 DeliveryState::Arrived(_) => break,
-                DeliveryState::Coming => sleep(TRY_AGAIN).await,
+                DeliveryState::Coming => wait.pause().await,
                 DeliveryState::Failed(why)
                 | DeliveryState::Late(why)
                 | DeliveryState::Partial(why) => {

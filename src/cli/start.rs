@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::{Uid, User};
 use serde::Serialize;
-use tokio::time::sleep;
 
 use super::args::{self, Globals};
 use super::autostart::background::{Manager, Started, group};
@@ -28,6 +27,7 @@ use crate::api::{Code, NodeStatus, NodeView};
 use crate::auth::Ticket;
 use crate::client::progress::{Notice, TRY_AGAIN};
 use crate::clock;
+use crate::clock::Wait;
 use crate::config::Config;
 use crate::config::machine::is_wsl;
 use crate::config::privacy::make_private;
@@ -177,9 +177,10 @@ async fn lock(paths: &Paths, printer: &Printer) -> Result<Option<fs::File>, Fail
     };
     let mut notice = Notice::new(printer, false);
     let until = clock::now() + ADMITTED_WITHIN;
+    let mut wait = Wait::short("another `gpuvine start`");
     // Some file systems have no locks.
     while matches!(folder.try_lock(), Err(fs::TryLockError::WouldBlock)) && clock::now() < until {
-        notice.during(|| "waiting for another `gpuvine start`".into(), sleep(TRY_AGAIN)).await;
+        notice.during(|| "waiting for another `gpuvine start`".into(), wait.pause()).await;
     }
     Ok(Some(folder))
 }
@@ -307,6 +308,7 @@ async fn wait(
     let mut notice = Notice::new(printer, false);
     let mut lacks = "the daemon has not started".to_owned();
     let mut has_answered = false;
+    let mut wait = Wait::new("the daemon to join its mesh", TRY_AGAIN / 4);
     while clock::now() < until {
         match tokio::try_join!(client.status(), client.nodes()) {
             Ok((status, nodes)) if is_ready(&nodes, status.controller.is_some(), began) => {
@@ -334,9 +336,7 @@ async fn wait(
                 }
             }
         }
-        notice
-            .during(|| "waiting for the daemon to join its mesh".into(), sleep(TRY_AGAIN / 4))
-            .await;
+        notice.during(|| "waiting for the daemon to join its mesh".into(), wait.pause()).await;
     }
     let hint = format!("see `{}` and `gpuvine doctor`", manager.log(&paths));
     let mut error = Code::NotStarted.error(lacks).hint(hint);

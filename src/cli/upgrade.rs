@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use futures::{StreamExt as _, stream};
 use serde::Serialize;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use self::file::NewProgram;
 use super::exit::{Exit, Failure};
@@ -14,8 +14,9 @@ use super::output::Printer;
 use crate::api::client::{Client, ClientError};
 use crate::api::maintenance::ProgramView;
 use crate::api::{ApiError, Code, NodeStatus, NodeView, messages};
+use crate::client::progress::Notice;
 use crate::client::progress::size;
-use crate::client::progress::{Notice, TRY_AGAIN};
+use crate::clock::Wait;
 use crate::model::order::Order as _;
 use crate::model::shell_command::ShellCommand;
 use crate::model::time::Duration;
@@ -200,10 +201,11 @@ async fn restart(row: &mut Row, program: &NewProgram, client: &Client) {
         _ => {}
     }
     let settled = async {
+        let mut wait = Wait::short("an upgraded daemon to pass its trial");
         loop {
             match client.program(&row.node).await {
                 Ok(now) if !now.is_trial => return now,
-                _ => sleep(TRY_AGAIN).await,
+                _ => wait.pause().await,
             }
         }
     };

@@ -16,13 +16,13 @@ use self::watcher::Watcher;
 use super::Error;
 use super::history::Submission;
 use super::job::JobOptions;
-use super::progress::TRY_AGAIN;
 pub(crate) use super::project::editable::Source;
 use super::project::editable::{Editable, Memory, path_of};
 use super::project::{NO_PROJECT, Project};
 use super::task_files::TaskFiles;
 use crate::api::client::{Client, Edited};
 use crate::api::{Code, JobStatus, JobView, NodeView};
+use crate::clock::Wait;
 use crate::content::edits::Returned;
 use crate::model::compat::features::Release;
 use crate::model::edits::{Applied, NOT_RUNNING, Skipped};
@@ -145,6 +145,7 @@ impl Syncer {
         let mut job = job.clone();
         let mut earlier: Option<Synced> = None;
         let mut first_failure = None;
+        let mut wait = Wait::short("a job to take edits");
         loop {
             let mut sent = Box::pin(self.send([client, home], &job)).await;
             if let Some(earlier) = earlier.take() {
@@ -172,7 +173,7 @@ impl Syncer {
             }
 
             earlier = sent.ok().flatten();
-            tokio::time::sleep(TRY_AGAIN).await;
+            wait.pause().await;
             job = home.until_answered(async |home| home.job(&job.id).await).await?;
         }
     }

@@ -6,10 +6,11 @@
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::executor::launch::Launcher;
 use super::executor::local_tasks::LocalTask;
+use crate::clock::Wait;
 use crate::config::systemd::{self, ShutdownTimes, StopCause};
 use crate::core::node::Input;
 use crate::model::compat::sentences::Drain;
@@ -61,6 +62,7 @@ pub(super) async fn end_tasks(launcher: &Arc<Launcher>, why: &'static str, kill_
     let mut busy_at = (!launcher.table.is_empty()).then(clock::now);
     // A task has a new entry after the daemon has connected to it again, and is asked again.
     let mut asked = Vec::new();
+    let mut wait = Wait::new("tasks to end before a shutdown", LOOK_EVERY);
     loop {
         let running = launcher.table.running();
         let owes_tasks = is_temporary && !launcher.table.all().is_empty();
@@ -73,7 +75,7 @@ pub(super) async fn end_tasks(launcher: &Arc<Launcher>, why: &'static str, kill_
             spawn::task(end_task(Arc::clone(launcher), Arc::clone(local), why, kill_at));
         }
         asked = running;
-        sleep(LOOK_EVERY).await;
+        wait.pause().await;
     }
 }
 

@@ -13,6 +13,7 @@ use super::executor::launch::Launcher;
 use super::shutdown;
 use super::streams::Streams;
 use super::watch::usage_copies;
+use crate::clock::Wait;
 use crate::config::Config;
 use crate::config::systemd::ShutdownTimes;
 use crate::core::node::Input;
@@ -115,13 +116,14 @@ pub(super) async fn until_over(launcher: &Launcher, schedule: Option<Schedule>) 
 async fn until_idle(launcher: &Launcher, time: Option<Duration>) {
     let Some(time) = time else { return std::future::pending().await };
     let mut busy_at = clock::now();
+    let mut wait = Wait::new("this temporary node to be idle", LOOK_EVERY);
     loop {
         if !launcher.table.is_empty() || launcher.is_sending_files() {
             busy_at = clock::now();
         } else if clock::now().since(busy_at) >= time {
             return;
         }
-        sleep(LOOK_EVERY).await;
+        wait.pause().await;
     }
 }
 
@@ -139,8 +141,9 @@ pub(super) async fn drain(streams: &Streams, departure: &Departure, signals: &mu
         clock::sleep_until(Some(began + times.total)).await;
         // The steps of one transfer have streams of their own.
         let mut was_sending = true;
+        let mut wait = Wait::new("the files of this temporary node to be sent", LOOK_EVERY * 10);
         while std::mem::replace(&mut was_sending, launcher.is_sending_files()) || was_sending {
-            sleep(LOOK_EVERY * 10).await;
+            wait.pause().await;
         }
     };
     let interrupt = async { while signals.next().await != SIGINT {} };

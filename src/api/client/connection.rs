@@ -13,6 +13,7 @@ use tokio::net::UnixStream;
 
 use super::{Attached, Client, ClientError, lost};
 use crate::api::{Code, ErrorBody, TASK_KEY_HEADER, attach};
+use crate::clock::Wait;
 use crate::model::time::Duration;
 use crate::spawn;
 
@@ -63,10 +64,11 @@ impl Client {
                 .map_err(|source| ClientError::Unreachable { socket: self.socket.clone(), source })
         };
         let mut waited = Duration::ZERO;
+        let mut wait = Wait::new("the socket of the daemon", TRY_AGAIN);
         loop {
             match connect().await {
                 Err(error) if error.is_temporary() && waited < self.patience => {
-                    tokio::time::sleep(TRY_AGAIN).await;
+                    wait.pause().await;
                     waited += TRY_AGAIN;
                 }
                 done => return done,

@@ -6,6 +6,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{Client, ClientError};
 use crate::api::{ApiError, Code, JobView, NodeView, messages};
+use crate::clock::Wait;
 use crate::model::id::{JobId, split_element};
 use crate::model::order::Order as _;
 use crate::model::time::Duration;
@@ -65,8 +66,9 @@ impl Client {
         if found.is_unsure {
             let missing = messages::list(&found.missing);
             (self.tell)(&format!("{missing}; waiting until other nodes show its jobs"));
+            let mut wait = Wait::new("the homes of jobs to answer", SETTLES_PAUSE);
             while found.is_unsure && asked.elapsed() < NOTICED_WITHIN {
-                tokio::time::sleep(SETTLES_PAUSE).await;
+                wait.pause().await;
                 found = self.ask_for_jobs().await?;
             }
             // The others may notice the loss a moment later than this node.
@@ -119,6 +121,7 @@ impl Client {
     pub async fn find(&self, text: &str) -> Result<(Self, JobView), ClientError> {
         let asked = Instant::now();
         let mut is_known = false;
+        let mut wait = Wait::new("the home of a job", SETTLES_PAUSE);
         loop {
             let mut is_unsure = false;
             let mut error = match self.find_now(text, &mut is_unsure).await {
@@ -151,7 +154,7 @@ impl Client {
             if asked.elapsed() >= patience {
                 return Err(self.with_owner(error, text).await.into());
             }
-            tokio::time::sleep(SETTLES_PAUSE).await;
+            wait.pause().await;
         }
     }
 

@@ -15,7 +15,7 @@ use crate::api::services::ServiceView;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Printer;
 use crate::cli::services;
-use crate::client::progress::TRY_AGAIN;
+use crate::clock::Wait;
 
 /// What such a file contains.
 #[derive(Serialize, Deserialize)]
@@ -95,6 +95,7 @@ pub(super) fn file(args: &Args, client: &Client) -> Result<File, Failure> {
 
 /// Locks and empties the file of a connection, or returns the process that has it.
 pub(super) async fn lock(mut file: &File) -> io::Result<Option<Running>> {
+    let mut wait = Wait::short("the lock of `gpuvine connect`");
     loop {
         file.rewind()?;
         match file.try_lock() {
@@ -102,12 +103,12 @@ pub(super) async fn lock(mut file: &File) -> io::Result<Option<Running>> {
             Err(fs::TryLockError::Error(error)) => return Err(error),
             // Another process is only testing the lock, so the content of the file is outdated.
             Err(fs::TryLockError::WouldBlock) if !is_in_use(file)? => {
-                tokio::time::sleep(TRY_AGAIN).await;
+                wait.pause().await;
             }
             Err(fs::TryLockError::WouldBlock) => match serde_json::from_reader(file) {
                 Ok(running) => return Ok(Some(running)),
                 // That process is just starting.
-                Err(_) => tokio::time::sleep(TRY_AGAIN).await,
+                Err(_) => wait.pause().await,
             },
         }
     }

@@ -12,7 +12,7 @@ use nix::sys::stat::Mode;
 use rustix::fs::OFlags;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe::Receiver;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::api::Code;
 use crate::best_effort;
@@ -20,6 +20,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Printer;
 use crate::client::StateFolder;
 use crate::client::progress::TRY_AGAIN;
+use crate::clock::Wait;
 use crate::model::time::Duration;
 
 /// How long a process may take to close its ports.
@@ -92,8 +93,9 @@ pub(super) async fn all(job: &str, printer: &Printer) -> Result<Exit, Failure> {
 }
 
 async fn reader_gone(path: &Path) {
+    let mut wait = Wait::new("forwarded ports to close", TRY_AGAIN / 10);
     while open(path).is_ok() {
-        sleep(TRY_AGAIN / 10).await;
+        wait.pause().await;
     }
 }
 

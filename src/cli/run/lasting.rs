@@ -19,6 +19,7 @@ use crate::cli::detach::detach;
 use crate::cli::exit::Failure;
 use crate::cli::output::Printer;
 use crate::client::progress::TRY_AGAIN;
+use crate::clock::Wait;
 use crate::model::time::Duration;
 use crate::results::download::Download;
 use crate::spawn;
@@ -86,6 +87,7 @@ impl Lasting<'_> {
     async fn hand_over(&self, job: &JobView) {
         // The daemon finds in the index whether this process is still there.
         self.download.inspect(|download| download.postpone(job));
+        let mut wait = Wait::short("the daemon to hand a job over");
         loop {
             // A daemon that has just started again would not know the servers.
             while self.client.waits_for_nodes().await.unwrap_or(false) {}
@@ -99,7 +101,7 @@ impl Lasting<'_> {
                 // With an earlier version of the daemon, the job stays as it is.
                 Err(error) => return tracing::debug!(%error, "cannot hand the job over"),
             }
-            sleep(TRY_AGAIN).await;
+            wait.pause().await;
         }
     }
 
@@ -157,6 +159,7 @@ pub(super) async fn feed(
     client: &Client,
     seen: Seen,
 ) -> ! {
+    let mut wait = Wait::new("a stream for the input of a job", TRY_AGAIN / 4);
     while let Some(JobView { id, home, .. }) = until(seen.clone(), |_| true).await {
         let connect_and_send = async {
             input.window.take(*taken.borrow());
@@ -174,7 +177,7 @@ pub(super) async fn feed(
             }
         };
         tokio::select! {
-            _ = connect_and_send => sleep(TRY_AGAIN / 4).await,
+            _ = connect_and_send => wait.pause().await,
             _ = until(seen.clone(), |job| job.home != home) => {}
         }
     }

@@ -13,9 +13,10 @@ use crate::api::client::{Client, FOUND_WITHIN, Presence};
 use crate::api::disk::Delivered;
 use crate::api::{Code, DeliveryState, JobStatus, JobView};
 use crate::client::Error;
-use crate::client::progress::{Notice, Progress, TRY_AGAIN};
+use crate::client::progress::{Notice, Progress};
 use crate::client::task_files::TaskFiles;
 use crate::clock;
+use crate::clock::Wait;
 use crate::model::compat::reasons::Omission;
 use crate::model::pipeline::Pipeline;
 use crate::model::results::pause_after;
@@ -162,12 +163,13 @@ impl Homecoming<'_> {
     }
 
     async fn presence(&self, node: &str) -> Result<Option<Presence>, Error> {
+        let mut wait = Wait::short("the node of a shared path");
         loop {
             let presence = self.client.presence(node).await?;
             if presence != Some(Presence::Away) || clock::now() >= self.until {
                 return Ok(presence);
             }
-            tokio::time::sleep(TRY_AGAIN).await;
+            wait.pause().await;
         }
     }
 
@@ -199,12 +201,13 @@ impl Returning {
     /// Waits until the daemon has brought the results that the job has started with, or cannot.
     async fn after_earlier(&self, client: &Client) {
         for earlier in self.pipeline.jobs_with_results().map(|id| id.to_string()) {
+            let mut wait = Wait::short("the results of an earlier job");
             while client
                 .job(&earlier)
                 .await
                 .is_ok_and(|it| it.results == Some(DeliveryState::Coming))
             {
-                tokio::time::sleep(TRY_AGAIN).await;
+                wait.pause().await;
             }
         }
     }

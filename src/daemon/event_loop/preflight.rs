@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::EventLoop;
+use crate::clock::Wait;
 use crate::core::node::Input;
 use crate::daemon::files::ToStage;
 use crate::daemon::inbox::Request;
@@ -102,6 +103,7 @@ impl EventLoop {
                 let answer = if can_answer { ask(&streams, node, &asked).await } else { None };
                 return tell(answer.and_then(Result::err)).await;
             }
+            let mut wait = Wait::new("a node to say whether it could start a job", ASK_AGAIN);
             loop {
                 match ask(&streams, node, &asked).await {
                     Some(Ok(())) if may_be_over => return tell(None).await,
@@ -113,7 +115,7 @@ impl EventLoop {
                     }
                     None => {}
                 }
-                sleep(ASK_AGAIN).await;
+                wait.pause().await;
             }
         })))
     }

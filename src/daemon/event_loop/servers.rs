@@ -5,6 +5,7 @@ use tokio::time::{sleep, timeout};
 
 use super::EventLoop;
 use crate::clock;
+use crate::clock::Wait;
 use crate::core::node::{Input, Node};
 use crate::daemon::inbox::{AboutServers, Inbox, Request};
 use crate::model::compat::sentences::Drain;
@@ -92,6 +93,7 @@ impl Inbox {
         let mut fewest = usize::MAX;
         let mut taken_at = clock::now();
         let mut busy_at = clock::now();
+        let mut wait = Wait::new("other servers to take the jobs of this one", LOOK_EVERY);
         while let Some(left @ 1..) = self.ask(question).await {
             let is_sending = self.ask(|reply| Request::Servers(AboutServers::IsSending(reply)));
             let is_sending = is_sending.await == Some(true);
@@ -104,7 +106,7 @@ impl Inbox {
             if now.since(busy_at) >= NEXT_JOB_WITHIN || now.since(taken_at) >= SENT_WITHIN {
                 return left;
             }
-            sleep(LOOK_EVERY).await;
+            wait.pause().await;
         }
         0
     }
@@ -113,8 +115,9 @@ impl Inbox {
     pub(crate) async fn until_handed_over(&self) -> bool {
         let question = |reply| Request::Servers(AboutServers::CanHandOver(reply));
         let handed_over = async {
+            let mut wait = Wait::new("jobs to be handed over", LOOK_EVERY);
             while self.ask(question).await == Some(true) {
-                sleep(LOOK_EVERY).await;
+                wait.pause().await;
             }
             // The new home needs the answers to its writes, which follow the disk.
             self.ask(Request::Stored).await;

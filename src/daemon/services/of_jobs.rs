@@ -13,6 +13,7 @@ use tokio::net::TcpListener;
 use super::Services;
 use crate::api::ApiError;
 use crate::clock;
+use crate::clock::Wait;
 use crate::core::service::Version;
 use crate::daemon::executor::launch::services::Roles;
 use crate::model::service::ServiceState;
@@ -80,8 +81,9 @@ impl Services {
             // The home counts this stream as a connection that waits.
             let asked = Ask::Await { job: version.listing.job, by };
             let waiting = self.ask(version.home, &asked).await;
+            let mut wait = Wait::new("a replica to get a node", LOOK_AGAIN);
             while waiting.is_ok() && current().as_ref().is_some_and(is_unplaced) {
-                tokio::time::sleep(LOOK_AGAIN).await;
+                wait.pause().await;
                 let _ = self.exchange(version.home).await;
             }
         };

@@ -12,12 +12,13 @@ use std::process::{ExitCode, Stdio};
 
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::{FAILURE, Health};
 use crate::api::GpuStatus;
 use crate::api::client::Client;
 use crate::best_effort;
+use crate::clock::Wait;
 use crate::config::machine::is_on_nfs;
 use crate::model::time::Duration;
 use crate::runtime::running_program;
@@ -74,8 +75,9 @@ impl Plan {
         let mut lacks = "it does not answer".to_owned();
         let comes_up = async {
             let mut good = 0;
+            let mut wait = Wait::new("a new daemon to prove itself", LOOK_EVERY);
             while good < GOOD_LOOKS {
-                sleep(LOOK_EVERY).await;
+                wait.pause().await;
                 good += 1;
                 if let Err(why) = self.look().await {
                     (good, lacks) = (0, why);

@@ -24,6 +24,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::families::Families;
+use crate::clock::Wait;
 use crate::config::Metrics;
 use crate::daemon::host::gpus::Gpus;
 use crate::daemon::inbox::{Inbox, Request};
@@ -68,11 +69,12 @@ pub(crate) async fn start(
     let (scrapes, waiting) = mpsc::channel(CONNECTIONS_MAX);
     spawn::task(collect(waiting, inbox.clone(), gpus.clone()));
     spawn::task(async move {
+        let mut wait = Wait::new("the port of the metrics", BIND_AGAIN);
         loop {
             if let Ok(listener) = bound {
                 return accept(listener, scrapes).await;
             }
-            sleep(BIND_AGAIN).await;
+            wait.pause().await;
             bound = TcpListener::bind(wanted).await;
         }
     });

@@ -10,8 +10,9 @@ use super::Search;
 use crate::api::client::{ClientError, FOUND_WITHIN, Presence};
 use crate::api::{Code, JobStatus, JobView, Results};
 use crate::client::Error;
-use crate::client::progress::{TRY_AGAIN, size};
+use crate::client::progress::size;
 use crate::client::task_files::{Refused, TaskFiles};
+use crate::clock::Wait;
 use crate::content::ranks::why_all_is_missing;
 use crate::content::{Destination, Difference, Listing};
 use crate::model::compat::sentences::Sentence;
@@ -312,8 +313,9 @@ impl Search<'_> {
     /// Returns when a node of a job has been away for longer than the restart of a daemon takes.
     async fn until_away(&self, job: &JobView) {
         let mut last_seen = clock::now();
+        let mut wait = Wait::short("the results of a job, unless its node is away");
         while clock::now().since(last_seen) < FOUND_WITHIN {
-            tokio::time::sleep(TRY_AGAIN).await;
+            wait.pause().await;
             if !self.client.is_any_node_away(job).await {
                 last_seen = clock::now();
             }

@@ -8,6 +8,7 @@ use tokio::time::timeout;
 
 use crate::api::client::Client;
 use crate::client::progress::TRY_AGAIN;
+use crate::clock::Wait;
 use crate::results::account::Kept;
 use crate::results::arrival::Arrival;
 use crate::results::index::{IndexedJob, ResultIndex};
@@ -39,12 +40,13 @@ impl Recent {
             let is_plain = job.scope() == Scope::Plain;
             let mut is_unarrived = false;
             let wait = async {
+                let mut wait = Wait::new("the results of a recent job", TRY_AGAIN / 10);
                 while let Some(arrival) = arrival_of_ended(&job.id, &index, client).await {
                     is_unarrived = arrival != Arrival::Ended;
                     if arrival != Arrival::Coming || !is_plain || !recent.unarrived.is_empty() {
                         break;
                     }
-                    tokio::time::sleep(TRY_AGAIN / 10).await;
+                    wait.pause().await;
                 }
             };
             let _ = timeout(FINISHED_WITHIN, wait).await;

@@ -10,10 +10,11 @@
 
 use std::sync::Arc;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::{Launcher, LocalOffer};
 use crate::clock;
+use crate::clock::Wait;
 use crate::core::executor::ledger::LeaseRecord;
 use crate::daemon::executor::owner::Owner;
 use crate::daemon::executor::starting::Starting;
@@ -85,8 +86,9 @@ impl Executor {
         let mut installing =
             spawn::task(async move { launcher.install(record, accepted, &stop).await });
         let is_wanted = async {
+            let mut wait = Wait::new("a reason to end an installation ahead", LOOK_EVERY);
             while self.launcher.may_install_ahead().await {
-                sleep(LOOK_EVERY).await;
+                wait.pause().await;
             }
         };
         tokio::select! {

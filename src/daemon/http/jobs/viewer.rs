@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use self::last_lines::LastLines;
 use crate::api::attach::{self, Position};
+use crate::clock::Wait;
 use crate::core::jobs::stream::Piece;
 use crate::core::node::snapshot::{JobSnapshot, JobStatus};
 use crate::daemon::home::attachment::PIECES_MAX;
@@ -98,6 +99,7 @@ where
 
     async fn read_all(&mut self, mut changes: watch::Receiver<JobSnapshot>) -> Result<(), Stop> {
         let mut give_up = Instant::now() + GIVE_UP;
+        let mut wait = Wait::new("the node with the output of a job", TRY_AGAIN);
         loop {
             let job = changes.borrow_and_update().clone();
             let (task, is_ended) = (job.task, job.state.is_ended());
@@ -149,7 +151,7 @@ where
             if is_stuck || give_up <= Instant::now() {
                 return Err(self.missing(&format!("cannot reach {}: {error}", node.name)));
             }
-            tokio::time::sleep(TRY_AGAIN).await;
+            wait.pause().await;
         }
     }
 
