@@ -38,9 +38,13 @@ pub(crate) mod user;
 pub(crate) mod when;
 
 use std::fs::{File, TryLockError};
+use std::path::PathBuf;
+
+use strum::VariantArray as _;
 
 pub(crate) use self::error::{Error, ErrorKind, explain_numbers};
-pub(crate) use self::folders::{StateFolder, folders_of_user, user_folder};
+pub(crate) use self::folders::{StateFolder, user_folder};
+use self::project::cache::Cache;
 use crate::clock::Wait;
 use crate::model::time::Duration;
 
@@ -57,4 +61,11 @@ async fn locked(file: File) -> File {
         wait.pause().await;
     }
     file
+}
+
+/// The folders with the state and the caches of the user's commands. Some may not exist.
+pub(crate) fn folders_of_user() -> Vec<PathBuf> {
+    let state = StateFolder::VARIANTS.iter().map(|folder| folder.path());
+    let caches = Cache::VARIANTS.iter().filter_map(|cache| cache.folder());
+    state.chain(caches).collect()
 }

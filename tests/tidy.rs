@@ -91,7 +91,7 @@ const IMPORTS: [(&str, &[&str]); 25] = [
     ("clock", &["model"]),
     ("config", &["model"]),
     ("wire", &["core::mesh", "model"]),
-    ("api", &["core", "metrics", "model"]),
+    ("api", &["clock", "core", "metrics", "model"]),
     ("auth", &["core::mesh", "model", "wire"]),
     (
         "client",
@@ -326,7 +326,7 @@ fn tasks_are_spawned_in_one_file() {
 #[test]
 fn only_the_command_line_starts_and_founds_daemons() {
     enforce("cli uses the API, except in commands that run without a daemon", |source| {
-        let may = ["up", "init", "invite", "expel", "autostart", "start"];
+        let may = ["up", "init", "invite", "expel", "autostart", "start", "uninstall"];
         let may = may.map(|file| format!("src/cli/{file}.rs"));
         if !source.path.starts_with("src/cli") || may.contains(&source.path) {
             return Vec::new();

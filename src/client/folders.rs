@@ -7,10 +7,8 @@ use std::{env, fs};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::geteuid;
-use strum::VariantArray as _;
 
 use super::DEMO;
-use super::project::cache::Cache;
 
 /// A folder in which the commands of a user keep what they cannot make again.
 #[derive(Clone, Copy, Debug, strum::VariantArray)]
@@ -45,13 +43,6 @@ impl StateFolder {
         let home = user_folder("XDG_STATE_HOME", ".local/state");
         home.unwrap_or_else(|| "/.local/state".into()).join(name)
     }
-}
-
-/// The folders with the state and the caches of the user's commands. Some may not exist.
-pub(crate) fn folders_of_user() -> Vec<PathBuf> {
-    let state = StateFolder::VARIANTS.iter().map(|folder| folder.path());
-    let caches = Cache::VARIANTS.iter().filter_map(|cache| cache.folder());
-    state.chain(caches).collect()
 }
 
 /// One of the user's base directories: the value of its variable, or else its usual place in the

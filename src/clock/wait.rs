@@ -14,7 +14,7 @@ pub(crate) struct Wait {
     what: &'static str,
     pause: Duration,
     began: Instant,
-    /// How long the wait has to last for the next line of the log. That time doubles with each line.
+    /// How long the wait has to last for the next line of the log. It doubles with each line.
     logged_after: Duration,
 }
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use futures::future::OptionFuture;
 
 use super::{Sender, find_awaited, interactive, recording, sweep};
-use crate::api::{Code, Submit};
+use crate::api::Submit;
 use crate::client::Error;
 use crate::client::history::Submission;
 use crate::client::inference::{self, Consent, Decision, Depth, Observed, Reason, decide, observe};

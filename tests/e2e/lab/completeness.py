@@ -12,7 +12,9 @@ SEEDS = [*range(500), *range(plan.FIRST_CROWDED - 100, plan.FIRST_CROWDED + 100)
 
 NOT_GENERATED = {
     "only the setup of each mesh types it": "init invite up",
-    "it changes the machine, or the daemon's installation": "service slurm ssh-config start upgrade",
+    "it changes the machine, or the daemon's installation": (
+        "service slurm ssh-config start uninstall upgrade"
+    ),
     "it changes who is a member; the suite `years` has such events": "revoke",
     "it needs a terminal or a browser": "shell top web --tty",
     "it reaches into a running task, and moves no files": "exec forward hostnames",
