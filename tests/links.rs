@@ -1,7 +1,5 @@
 //! The links of the manual lead somewhere, and the limits that it quotes are those of `limits.md`.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::fs;
 use std::path::{Path, PathBuf};
 

@@ -3,8 +3,6 @@
 //!
 //! Rules that clippy can check are configured in `Cargo.toml` and `.clippy.toml`.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs;

@@ -31,7 +31,7 @@ impl Table {
         }
         if self.columns.is_empty() {
             let count = |delimiter: &u8| line.iter().filter(|byte| *byte == delimiter).count();
-            self.delimiter = [b'\t', b';', b','].into_iter().max_by_key(count).unwrap_or(b',');
+            self.delimiter = b"\t;,".iter().copied().max_by_key(count).unwrap_or(b',');
             let cells = self.cells(line);
             if is_header(&cells) && !self.is_unrelated() {
                 self.columns = cells;

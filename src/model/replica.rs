@@ -151,7 +151,7 @@ impl TaskHome {
 
     /// Who can speak for the job: those who know its secret or, without one, this node.
     pub fn speaker(&self) -> Speaker {
-        (Some(self.node).filter(|_| self.secret == 0), self.secret)
+        ((self.secret == 0).then_some(self.node), self.secret)
     }
 
     /// Whether to obey a node that says that it is the home. It replaces an earlier home.

@@ -34,7 +34,7 @@ impl Figure {
     #[cfg(feature = "live")]
     #[must_use]
     pub(crate) fn promise(self, promise: &'static str) -> Self {
-        Self { promise: Some(promise).filter(|_| !cfg!(debug_assertions)), ..self }
+        Self { promise: (!cfg!(debug_assertions)).then_some(promise), ..self }
     }
 }
 

@@ -1,8 +1,6 @@
 //! Integration tests with real daemons, sockets and processes, in temporary folders and over
 //! loopback. Every test has a mesh of its own and cleans up after itself.
 
-#![expect(clippy::expect_used, clippy::unwrap_used, reason = "a test fails by panicking")]
-
 /// Shared with the demo and the benchmarks.
 #[path = "../support/live"]
 #[expect(dead_code, reason = "only the benchmarks use some of it")]

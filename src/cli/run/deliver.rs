@@ -170,8 +170,7 @@ async fn deliver(
     let indexed = index.as_ref().and_then(|index| index.job(&job.id)).unwrap_or_default();
     if indexed.downloader.is_some() && indexed.has_arrived {
         let told = if results.are_new_files() { "" } else { "`gpuvine run` has got the results" };
-        let told = Some(told).filter(|_| !args.early);
-        return Ok(told.map_or(End::NotYet, |told| End::Arrived(told.into(), true)));
+        return Ok(if args.early { End::NotYet } else { End::Arrived(told.into(), true) });
     }
     if has_downloader(&indexed) {
         return Ok(End::NotYet);

@@ -82,7 +82,7 @@ fn note_options(options: &JobOptions, decision: &mut Decision) {
         decision.note(Reason::new(Action::Install, list.display().to_string(), why));
     }
     for data in &options.data {
-        let name = without_keys(&data.to_string_lossy()).to_string();
+        let name = without_keys(&data.to_string_lossy());
         decision.note(Reason::new(Action::Send, name, "--data names it"));
     }
     for out in &options.out {

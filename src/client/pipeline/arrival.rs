@@ -226,7 +226,7 @@ impl Returning {
         let Some(job) = job else { return pending().await };
         self.held.lock().clear();
         self.after_earlier(client).await;
-        for tries in 0.. {
+        for tries in 0..=u32::MAX {
             let asked = clock::now();
             // Whatever is missing comes after the end.
             if let Ok(job) = client.job(&job.id).await {

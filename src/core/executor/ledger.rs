@@ -354,7 +354,7 @@ impl Ledger {
         // anything that can change: the home takes any other refusal to mean that the attempt never
         // started.
         let seen = self.latest.get(grant.job, &offer.home);
-        let of_other = Some(grant.attempt).filter(|_| self.has(grant.attempt_id().task(0)));
+        let of_other = self.has(grant.attempt_id().task(0)).then_some(grant.attempt);
         let latest = seen.max(of_other).max(self.denied.latest(grant.job, &offer.home));
         if let Some(latest) = latest.filter(|latest| *latest >= grant.attempt) {
             return Err(Refusal::OldAttempt { latest });

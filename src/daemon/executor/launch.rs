@@ -199,7 +199,7 @@ impl Launcher {
                 refusal
             }
             StartError::Late(left) => {
-                spawn::task(follow_rest(left, task, self.files.clone(), self.inbox.clone()));
+                spawn::task(follow_rest(*left, task, self.files.clone(), self.inbox.clone()));
                 late
             }
         }

@@ -38,7 +38,7 @@ impl Services {
         let closes = CancellationToken::new();
         let (services, order) = (self.clone(), closes.clone());
         let work = async move {
-            for tries in 0.. {
+            for tries in 0..=u32::MAX {
                 if let Ok(ends) = services.ask(node, &Ask::Follow { task, secret }).await {
                     services.listen_to_gate(job, task, &order, ends).await;
                 }

@@ -107,7 +107,7 @@ impl ProcessBackend {
         let is_reusable = chosen.is_none() && !start.uses_up_supervisor();
         let start = frame(&ToSupervisor::Start(Box::new(start)));
         let Some(begun) = self.hand_over(task, &start, (chosen, is_limited)).await else {
-            return Err(StartError::Late(Task::orphan(task, folder)));
+            return Err(StartError::Late(Task::orphan(task, folder).into()));
         };
         let refusal = match begun {
             Ok((supervisor, ToDaemon::Started)) => {

@@ -65,7 +65,7 @@ pub(crate) enum StartError {
     Refused(Refusal),
     /// Something that it needs did not respond, for example a file system. The command will not
     /// run, but a process that waits there may still exist.
-    Late(Task),
+    Late(Box<Task>),
 }
 
 /// What a supervisor says when a daemon connects to it.

@@ -357,7 +357,7 @@ mod tests {
         };
         let v2 = "30 23 0:26 / /sys/fs/cgroup rw,nosuid shared:4 - cgroup2 cgroup2 rw,nsdelegate\n";
         let user = "0::/user.slice/user-1000.slice/user@1000.service/app.slice/gpuvine.service\n";
-        assert_eq!(found(user, v2), [format!("None /sys/fs/cgroup{}", &user[3..].trim())]);
+        assert_eq!(found(user, v2), [format!("None /sys/fs/cgroup{}", user[3..].trim())]);
         let v1 = "31 30 0:27 / /sys/fs/cgroup/cpu,cpuacct rw - cgroup cgroup rw,cpu,cpuacct\n\
                   32 30 0:28 /docker/1 /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory\n\
                   33 30 0:29 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n";

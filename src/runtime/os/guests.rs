@@ -60,5 +60,5 @@ fn holds(pid: u32, socket: u64) -> bool {
 fn group_of_root(pid: u32) -> Option<u64> {
     let group = unified_group(pid)?;
     let is_of_root = group.join("cgroup.procs").metadata().ok()?.uid() == 0;
-    Some(group.metadata().ok()?.ino()).filter(|_| is_of_root)
+    is_of_root.then_some(group.metadata().ok()?.ino())
 }

@@ -435,7 +435,7 @@ mod tests {
                         (offset, gaps) = (to, gaps + 1);
                     }
                     Chunk::Data(len) => {
-                        for part in buffer[..len].chunks_exact(8) {
+                        for part in buffer[..len].as_chunks::<8>().0 {
                             assert_eq!(*part, word(offset), "at offset {offset}, {gaps} gaps");
                             offset += 8;
                         }

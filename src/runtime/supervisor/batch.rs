@@ -52,7 +52,7 @@ impl Supervisor<'_> {
     pub(super) fn run_batch(&mut self, batch: &Batch, signals: &Signals) -> io::Result<Outcome> {
         let is_long = batch.count >= LONG_BATCH_MIN && self.start.command.has_long_batches();
         let until = clock::now() + BATCH_TIME * if is_long { 4 } else { 1 };
-        self.elements.until = Some(until).filter(|_| batch.count > 1);
+        self.elements.until = (batch.count > 1).then_some(until);
         let mut deletions = self.shared_deletions();
         let mut overwrites = None;
         if let Some(results) = self.start.command.options().results

@@ -78,7 +78,7 @@ async fn invented_gossip_stops_at_the_first_node() {
     }
     // On a busy machine, one burst may arrive too slowly to reach the limit.
     let flood = async {
-        for number in 100.. {
+        for number in 100..1_000_000_000 {
             sender.net.gossip(Gossip::Report(sender.reports.invented(number)));
             tokio::task::yield_now().await;
         }
@@ -204,7 +204,6 @@ fn memory(node: &Node, figure: &str) -> u64 {
     line.trim_matches(|c: char| !c.is_ascii_digit()).parse::<u64>().unwrap() / 1024
 }
 
-#[expect(clippy::print_stderr, reason = "times are shown, but not asserted")]
 async fn works_on_in_a_flood(transport: &str) {
     let mut mesh = server().await;
     mesh.add(&program(), "laptop", &["--gpus", "none"]).await.unwrap();

@@ -100,7 +100,6 @@ async fn a_job_behind_strict_routers_goes_on_after_its_laptop_was_unplugged() {
 }
 
 /// Gives each of the two routers a new address, while a job runs.
-#[expect(clippy::print_stderr, reason = "times are shown, but not asserted")]
 async fn routers_get_new_addresses(router: Uplink, relay: Option<&str>) {
     let Some((lan, mesh)) = behind(router, &quic()).await else { return };
     let mut echo = Echo::start(laptop(&mesh)).await;

@@ -61,6 +61,5 @@ fn swallow(mut device: File) -> io::Result<()> {
 }
 
 fn words(bytes: &[u8]) -> Vec<u32> {
-    let words = bytes.chunks_exact(4).map(|word| word.try_into().map(u32::from_ne_bytes));
-    words.map(Result::unwrap_or_default).collect()
+    bytes.as_chunks().0.iter().copied().map(u32::from_ne_bytes).collect()
 }

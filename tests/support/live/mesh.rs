@@ -431,7 +431,7 @@ impl Drop for Mesh {
 
 impl Mesh {
     /// Copies the daemons' logs to a folder that outlasts a failed test.
-    #[expect(clippy::print_stderr, reason = "the test runner shows this with the failure")]
+    #[allow(clippy::print_stderr, reason = "the test runner shows this with the failure")]
     fn keep_logs(&self) -> Result<()> {
         let kept = tempfile::Builder::new().prefix("gpuvine-failed-").tempdir()?.keep();
         eprintln!("the daemons' logs are in {}", kept.display());

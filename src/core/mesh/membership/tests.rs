@@ -411,9 +411,9 @@ fn who_missed_how_a_suspicion_ended_asks_before_it_condemns() {
     mesh.seen.clear();
     let now = mesh.now;
     let life = mesh.members[0].members.get(node(4)).unwrap().life;
-    for at in 1..4 {
+    for member in &mut mesh.members[1..4] {
         let refuted = Rumour { node: node(4), life: life + 1, state: State::Alive };
-        mesh.members[at].judge(refuted, now, &mut Outbox::new());
+        member.judge(refuted, now, &mut Outbox::new());
     }
     // Node 0 hears of the suspicion, but not of its end.
     mesh.input(node(0), Input::Circle((1..4).map(node).collect()));

@@ -59,7 +59,7 @@ impl<'a> Fleet<'a> {
         let node = submitter.map_or(home, |submitter| submitter.node);
         let in_mesh = submitter.is_some_and(|it| it.in_mesh) || node == GpuSeconds::IN_MESH;
         let named = self.users.get(&node).map(|user| (None, *user));
-        named.unwrap_or_else(|| (Some(node).filter(|_| !in_mesh), owner))
+        named.unwrap_or_else(|| ((!in_mesh).then_some(node), owner))
     }
 
     /// Whether the membership of a node allows it to run tasks.

@@ -168,7 +168,7 @@ impl Launcher {
     async fn install(&self, record: LeaseRecord, accepted: LocalOffer, starting: &Starting) {
         let task = record.task;
         // Without a record beside it, the next daemon ends the task and removes its folder.
-        match self.start((&record, Vec::new()), accepted, starting).await {
+        match self.start((&record, Vec::new()), accepted, starting).await.map(Box::new) {
             Ok(mut started) | Err(StartError::Late(mut started)) => {
                 starting.tell("installing what the job needs".into());
                 let ended = async { while started.events.next().await.is_some() {} };

@@ -63,7 +63,7 @@ fn add_figures(families: &mut Families, gpu: &Gpu, figures: &GpuFigures, is_firs
     labels.push(("model", gpu.model.clone()));
     let mib = |bytes: u64| (bytes >> 20) as f64;
     let free = figures.memory_free_bytes;
-    let card = Some(&figures.details).filter(|_| is_first_of_card);
+    let card = is_first_of_card.then_some(&figures.details);
     let values = [
         (UTILIZATION, figures.utilization.map(f64::from)),
         (MEMORY_USED, free.map(|free| mib(gpu.memory_bytes.saturating_sub(free)))),

@@ -77,7 +77,6 @@ fn version(model: &Path) -> usize {
     line.trim().parse().unwrap()
 }
 
-#[expect(clippy::print_stdout, reason = "`--nocapture` shows how each round has ended")]
 async fn die_again_and_again(mut mesh: Mesh, disk: Option<&LoopDisk>) {
     let root = project(&mesh, &[IGNORED, ("runs/model", "")]);
     let model = root.join("runs/model");
