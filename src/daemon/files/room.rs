@@ -10,11 +10,12 @@ use tokio::sync::mpsc;
 use super::Files;
 use crate::clock;
 use crate::daemon::inbox::Request;
-use crate::fs::space::NoRoom;
+use crate::fs::space::{NoRoom, Space};
 use crate::model::files::FileHash;
 use crate::model::time::Duration;
 use crate::runtime::Notice;
 use crate::runtime::{Limits, TaskFiles};
+use crate::spawn;
 
 /// How often the free space and the ages of caches are checked.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
@@ -22,6 +23,8 @@ const CHECK_EVERY: Duration = Duration::from_secs(5);
 /// A check of a disk that stays short of room reads many folders. Checks take one part in so many
 /// of the time.
 const CHECK_SHARE: u32 = 500;
+/// The same while the disk is so full that the node accepts no tasks.
+const CHECK_SHARE_IF_FULL: u32 = 20;
 const CHECK_AT_LEAST_EVERY: Duration = Duration::from_mins(30);
 
 /// A reason to remove files.
@@ -65,17 +68,15 @@ impl Files {
         };
         // A loop of its own, because a sweep of a large store would delay the checks.
         let regularly = async {
-            let mut pause = CHECK_EVERY;
+            let mut took = Duration::ZERO;
             loop {
                 let wanted = tokio::select! {
                     Some(bytes) = wanted.recv() => bytes,
-                    () = tokio::time::sleep(pause) => 0,
+                    () = until_next_check(&tasks, took) => 0,
                 };
                 let began = clock::now();
                 make_room(Occasion::Check(wanted)).await;
-                pause = CHECK_EVERY
-                    .max(clock::now().since(began) * CHECK_SHARE)
-                    .min(CHECK_AT_LEAST_EVERY);
+                took = clock::now().since(began);
             }
         };
         futures::future::join(on_demand, regularly).await;
@@ -115,5 +116,23 @@ impl Files {
         let mut needed = needed.ok_or_else(|| io::Error::other("the daemon is stopping"))?;
         needed.extend(self.early.needed());
         Ok(needed)
+    }
+}
+
+/// Waits for the next regular check. `took` is the time of the last one.
+async fn until_next_check(tasks: &TaskFiles, took: Duration) {
+    let began = clock::now();
+    loop {
+        tokio::time::sleep(CHECK_EVERY).await;
+        let waited = clock::now().since(began);
+        if waited >= (took * CHECK_SHARE).min(CHECK_AT_LEAST_EVERY) {
+            return;
+        }
+
+        let root = tasks.root.clone();
+        let is_full = move || Space::of(&root).is_ok_and(|space| space.is_full(true));
+        if waited >= took * CHECK_SHARE_IF_FULL && spawn::blocking(is_full).await.unwrap_or(false) {
+            return;
+        }
     }
 }

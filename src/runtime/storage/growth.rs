@@ -108,14 +108,14 @@ impl UserFolder {
     }
 }
 
-/// Removes the files that were changed since a time, the largest first, until the disk has its
-/// margin again.
+/// Removes the files that were changed since a time, the largest first, until the disk has twice
+/// its margin. With less, the next small file would get another job stopped.
 fn remove_largest(permit: &Permit<&Path>, since: Changed) -> io::Result<()> {
     let folder = permit.folder();
     let (top, mut files) = (fs::File::open(folder)?.into(), BinaryHeap::new());
     named_changes(folder, since, |path, bytes| files.push((bytes, path.to_owned())));
     while let Some((_, path)) = files.pop()
-        && Space::of(folder).map(|it| it.free < it.margin())?
+        && Space::of(folder).map(|space| space.free < 2 * space.margin())?
     {
         let (above, name) = split(path.as_os_str().as_encoded_bytes());
         // A task may have moved the file meanwhile.
