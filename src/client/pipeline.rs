@@ -94,7 +94,7 @@ impl OtherJobs {
         }
         stages.complete(client, &project.root).await?;
         tell_removed(&stages.drop_removed(&after, client).await, jobs, progress)?;
-        for job in stages.removed_unnamed(&after, client).await {
+        for job in stages.drop_removed_unnamed(&after, client, &project.root).await {
             progress.message(&format!(
                 "the job starts without the files that job {job} has written, because its node \
                  has removed them"
@@ -329,6 +329,8 @@ impl Planner<'_> {
         record.after = self.others.stages.writers(&self.others.after, &wish.path);
         record.after.extend(self.others.stages.unnamed(&self.others.after).cloned());
         record.waits.clone_from(&record.after);
+        // The path begins with their results, so it is the later version wherever both meet.
+        record.after.extend(self.others.stages.arrived_writers(&self.others.after, &wish.path));
         for before in
             open.iter().filter(|it| overlap(it.shared.path.as_bytes(), wish.path.as_bytes()))
         {

@@ -179,6 +179,13 @@ impl Resumed {
                 named.filter_map(|entry| Some((entry.path.clone(), entry.kind.content()?.0)));
             self.job.given = given.collect();
         }
+        if let Some(pipeline) =
+            submit.details.pipeline.as_ref().filter(|pipeline| pipeline.has_foreign)
+        {
+            // The versions in between go to another machine, and never arrive here.
+            let named = pipeline.stages.iter().filter(|stage| stage.is_named);
+            self.job.continues.extend(named.map(|stage| stage.id.to_string()));
+        }
         submit.details.infers_results = self.job.is_inferred;
         Ok(Expected::new(results, self.job, submit))
     }

@@ -48,6 +48,12 @@ struct Known {
     shared: Vec<SharedPath>,
 }
 
+impl Known {
+    fn may_write(&self, path: &[u8]) -> bool {
+        Selection::new(&self.files.results).is_ok_and(|results| results.reaches(path))
+    }
+}
+
 fn directory(job: &JobView) -> Option<&Path> {
     Some(job.command_line.as_ref()?.directory.as_deref()?.as_ref())
 }
@@ -237,15 +243,33 @@ impl Stages {
         jobs.filter(|(_, is_here)| !is_here).map(|(job, _)| job).collect()
     }
 
-    /// Those of these jobs that had no `--out`, and whose files their nodes have removed.
-    pub(super) async fn removed_unnamed(
-        &self,
+    /// Of these jobs, finds those without `--out` whose files their nodes have removed. What has
+    /// arrived of those is sent from the project. Returns the jobs of which a part has not arrived.
+    pub(super) async fn drop_removed_unnamed(
+        &mut self,
         jobs: &BTreeSet<String>,
         client: &Client,
+        root: &Path,
     ) -> Vec<JobId> {
         let known = jobs.iter().filter_map(|id| self.known.get(id)?.as_ref());
-        let unnamed = known.filter(|it| it.has_finished && !it.stage.is_named);
-        removed(unnamed.map(|it| it.stage.clone()).collect(), client).await
+        let unnamed = known.filter(|known| known.has_finished && !known.stage.is_named);
+        let removed = removed(unnamed.map(|known| known.stage.clone()).collect(), client).await;
+
+        let mut incomplete = Vec::new();
+        for job in removed {
+            let id = job.to_string();
+            let indexed = index_of(root).job(&id).filter(|indexed| indexed.has_arrived);
+            if !indexed.as_ref().is_some_and(|indexed| indexed.account.kept.is_empty()) {
+                incomplete.push(job);
+            }
+            if let Some(Some(known)) = self.known.get_mut(&id).filter(|_| indexed.is_some()) {
+                known.files.results = vec![String::new()];
+                known.files.is_inferred = true;
+                known.files.is_here = true;
+                self.removed.insert(id);
+            }
+        }
+        incomplete
     }
 
     /// These stages and all before them, each after its own.
@@ -329,12 +353,19 @@ impl Stages {
         matches!(self.known.get(id), Some(Some(it)) if it.is_foreign && it.stage.ended.is_none())
     }
 
+    /// The jobs among them whose results have arrived, and may include a path.
+    pub(super) fn arrived_writers(&self, last: &BTreeSet<String>, path: &str) -> Vec<String> {
+        let mut stages = self.up_to(last);
+        stages.retain(|(_, known)| known.files.is_here && known.may_write(path.as_bytes()));
+        stages.into_iter().map(|(id, _)| id.clone()).collect()
+    }
+
     /// The stages among them that may write another copy of a path than this machine shares.
     pub(super) fn writers(&self, last: &BTreeSet<String>, path: &str) -> BTreeSet<String> {
         let path = path.as_bytes();
         let writes = |(_, it): &(&String, &Known)| {
             !it.files.is_here
-                && Selection::new(&it.files.results).is_ok_and(|results| results.reaches(path))
+                && it.may_write(path)
                 && (it.is_foreign
                     || !it.shared.iter().any(|shared| is_in_or_at(path, shared.path.as_bytes())))
         };

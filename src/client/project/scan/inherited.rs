@@ -4,6 +4,7 @@
 //! are sent whatever the rules say, and the new job gets the same files whenever it is submitted.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
@@ -92,7 +93,9 @@ impl Inherited {
         let is_wanted = |found: &Found| {
             // The user's own files in a path that nobody has named may be private.
             if group.is_inferred {
-                return delivered.as_ref().is_some_and(|paths| paths.contains(&found.path));
+                let has_arrived =
+                    delivered.as_ref().is_some_and(|paths| paths.contains(&found.path));
+                return has_arrived || self.is_new_empty_folder(found, root);
             }
             let is_excluded = ancestors(&found.path).any(|path| all.excluded.contains(path));
             let is_own = own.is_some_and(|own| own.is_result(&found.path));
@@ -142,6 +145,14 @@ impl Inherited {
         }
         scan.results.inherited.extend(files);
         Ok(())
+    }
+
+    /// The index of a project has no folders. An empty one reveals nothing but its name.
+    fn is_new_empty_folder(&self, found: &Found, root: &Path) -> bool {
+        let path = || root.join(OsStr::from_bytes(&found.path));
+        found.what == What::Folder
+            && self.is_result(found, None)
+            && path().read_dir().is_ok_and(|mut entries| entries.next().is_none())
     }
 
     fn is_result(&self, found: &Found, delivered: Option<&BTreeSet<Vec<u8>>>) -> bool {
