@@ -139,7 +139,7 @@ impl Destination {
         self.remove_each(&files, manifest);
     }
 
-    pub(super) fn is_own(&self, here: &[u8]) -> bool {
+    pub(crate) fn is_own(&self, here: &[u8]) -> bool {
         self.state.lock().own.contains_key(here)
     }
 

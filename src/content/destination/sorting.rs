@@ -110,10 +110,10 @@ impl Directory for Survey<'_> {
     }
 
     fn has_same(&self, entry: &Entry) -> bool {
-        let is_unfinished = is_built_program(entry)
-            && self.destination.is_own(&entry.path)
-            && !self.destination.look(&entry.path).as_ref().is_some_and(is_executable);
-        self.destination.holds(entry) && !is_unfinished
+        let is_program = matches!(entry.kind, Kind::File { executable: true, .. });
+        let has_mode =
+            !is_program || self.destination.look(&entry.path).as_ref().is_some_and(is_executable);
+        self.destination.holds(entry) && has_mode
     }
 
     fn is_cut(&self, entry: &Entry) -> bool {

@@ -8,6 +8,7 @@ use serde_bytes::ByteBuf;
 use super::{Fetched, LISTED_BYTES_MAX, Origin};
 use crate::client::task_files::TaskFiles;
 use crate::content::Destination;
+use crate::fs::kinds::is_code;
 use crate::model::compat::reasons::Omission;
 use crate::model::results::Wanted;
 use crate::model::text::escape_glob;
@@ -43,12 +44,18 @@ pub(super) fn deletions(
     }
 
     // The job may have moved a deleted file into a kept one.
-    let (_, left) = destination.latest();
-    if left.values().any(Option::is_some) {
+    let (latest, left) = destination.latest();
+    let is_here = |path: &[u8]| latest.find(path).is_some_and(|entry| destination.holds(entry));
+    let kept: Vec<_> =
+        left.iter().filter(|(path, reason)| reason.is_some() && !is_here(path)).collect();
+    if !kept.is_empty() {
         let is_rotated = destination.is_rotated();
-        deleted.retain(|path| is_rotated(path));
-        deleted.extend(destination.unfinished_programs());
+        // No job moves a file that it has written into source code.
+        let keeps_only_code = kept.iter().all(|(path, _)| is_code(path));
+        let is_dropped = |path: &[u8]| destination.is_own(path) && !is_code(path);
+        deleted.retain(|path| is_rotated(path) || keeps_only_code && is_dropped(path));
     }
+    deleted.extend(destination.unfinished_programs());
     deleted
 }
 
