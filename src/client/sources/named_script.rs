@@ -30,16 +30,12 @@ pub(super) fn check(options: &JobOptions) -> Result<(), Error> {
     let error = Error::usage(format!("{name} does not exist here"));
     match similar_file(script) {
         Some(meant) => Err(error.hint(printable(&format!("did you mean {}?", meant.display())))),
-        None if may_be_in_path(script, &options.command) => Ok(()),
-        None => Err(error.hint("for a program of the node, use its whole path")),
+        None if is_python_file(script.as_ref()) => {
+            Err(error.hint("for a program of the node, use its whole path"))
+        }
+        // A shell also looks in the node's PATH.
+        None => Ok(()),
     }
-}
-
-/// Whether the node looks for a script in its PATH too, where packages install their programs.
-/// Only Python does not.
-fn may_be_in_path(script: &Path, command: &[OsString]) -> bool {
-    let is_program = command.first().is_some_and(|program| program == script);
-    is_program || !is_python_file(script.as_ref())
 }
 
 /// Gives a job without a project its script, if that is in the current directory. Returns whether

@@ -25,8 +25,6 @@ pub(super) struct Facts {
     /// The user's version that was refused last. The user may have copied it into the job since.
     pub(super) refused: Option<Version>,
     pub(super) present: Present,
-    /// Whether the user's file was written after the one that the job has.
-    pub(super) is_newer: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +39,7 @@ pub(super) enum Decision {
 
 impl Facts {
     pub(super) fn decide(&self) -> Decision {
-        let Self { offered, is_returned, common, given, refused, present, is_newer } = *self;
+        let Self { offered, is_returned, common, given, refused, present } = *self;
         // The result of an earlier job arrives on the user's machine after this job has got it.
         let is_inherited = common.is_none() && offered == given;
         // Once an edit has replaced a result, only the user can have brought that result back.
@@ -54,8 +52,8 @@ impl Facts {
         };
         match (present, offered) {
             (Present::Unchanged, _) if offered == given => Decision::Record,
-            // An earlier job has written it after the user's version, which it would have replaced.
-            (Present::Unchanged, _) if common != given && !is_newer => Decision::Keep,
+            // An earlier job has written it, and the user has not had that version.
+            (Present::Unchanged, _) if common != given => Decision::Keep,
             (Present::Nothing | Present::Unchanged, _) => Decision::Apply,
             (Present::Folder, Some(Version::Folder)) => Decision::Record,
             // Only an empty folder can be removed.
@@ -83,8 +81,7 @@ mod tests {
             let digit = |place| versions[case / versions.len().pow(place) % versions.len()];
             let [offered, common, given, refused, written] = [0, 1, 2, 3, 4].map(digit);
             let present = Present::Written(written);
-            let (is_returned, is_newer) = (false, true);
-            let facts = Facts { offered, is_returned, common, given, refused, present, is_newer };
+            let facts = Facts { offered, is_returned: false, common, given, refused, present };
             if facts.decide() == Decision::Apply {
                 replaced += 1;
                 let user_has_had_it = written.is_some() && [common, refused].contains(&written);

@@ -192,7 +192,6 @@ impl<'a> Editor<'a> {
                 continue;
             }
             let found = self.find(path);
-            let times = entry.and_then(|entry| entry.modified).zip(found.as_ref().map(modified));
             let facts = Facts {
                 offered: entry.map(|entry| version_of(&entry.kind)),
                 is_returned: entry.is_some_and(|entry| returned.has(entry)),
@@ -200,7 +199,6 @@ impl<'a> Editor<'a> {
                 given: self.copies.given_version(path),
                 refused: self.copies.edits.conflicts.get(path).copied(),
                 present: found.map_or(Present::Nothing, |it| self.present(path, &it, entry)),
-                is_newer: times.is_some_and(|(offered, present)| offered > present),
             };
             let decision = facts.decide();
             tracing::debug!(path = ?String::from_utf8_lossy(path), ?decision, ?facts, "received an edit");

@@ -27,13 +27,6 @@ async fn a_mistyped_script_takes_no_gpu() {
 }
 
 #[deadline::test]
-async fn a_script_that_a_package_may_install_is_not_refused() {
-    let desk = Desk::new(&[("train.py", "")]).await;
-    desk.run("gpuvine submit --hold rst2html.py README.rst").await;
-    desk.mesh.stop().await.unwrap();
-}
-
-#[deadline::test]
 async fn a_script_in_the_home_directory_is_sent_alone() {
     let desk = Desk::new(&[("hello.sh", "echo hello; ls"), ("private", "")]).await;
     for script in ["hello.sh", "./hello.sh"] {
