@@ -24,12 +24,14 @@ use crate::api::client::{Client, Edited};
 use crate::api::{Code, JobStatus, JobView, NodeView};
 use crate::clock::Wait;
 use crate::content::edits::Returned;
+use crate::fs::stamp::Stamp;
 use crate::model::compat::features::Release;
 use crate::model::edits::{Applied, NOT_RUNNING, Skipped};
 use crate::model::files::{Entry, Kind, Manifest};
 use crate::model::id::split_element;
 use crate::model::text::printable_bytes;
 use crate::model::time::{Duration, WallTime};
+use crate::results::indexes::index_of;
 use crate::{clock, spawn};
 
 /// How long the next edit may wait for the report of the last one.
@@ -228,6 +230,9 @@ impl Syncer {
             Err(error) if files.is_empty() => return Err(error),
             stored => synced.unstored = stored.err().map(|failure| failure.error.message),
         }
+        // The result of a job that ran at the same time is no edit of the user.
+        let root = &self.source.root;
+        synced.skipped.retain(|path, why| *why != Skipped::Conflict || !is_download(root, path));
         synced.skipped.extend(project.held_back.clone());
         self.report(home, job).await;
         Ok(Some(synced))
@@ -323,6 +328,14 @@ impl Syncer {
             }
         }
     }
+}
+
+/// Whether a file of the project is as the download of a result has left it.
+fn is_download(root: &Path, path: &[u8]) -> bool {
+    let file = root.join(path_of(path));
+    let Ok(found) = file.symlink_metadata() else { return false };
+    let mut arrived = index_of(root).files_in(path).into_iter();
+    arrived.any(|(at, common)| *at == path && common.is_at(&file, Stamp::from(&found)))
 }
 
 async fn report_to_server(client: &Client, job: &JobView, times: &Edited) -> Result<(), Error> {
