@@ -10,7 +10,7 @@ use crate::core::jobs::{self, JobState};
 use crate::core::mesh::reporting;
 use crate::core::scheduler::controller;
 use crate::model::control::Message;
-use crate::model::id::NodeId;
+use crate::model::id::{GpuUuid, NodeId};
 use crate::model::outbox::Outbox;
 use crate::model::report::{NodeState, Report};
 use crate::model::signed::Signed;
@@ -103,9 +103,18 @@ impl Node {
     ) {
         self.take_turn(now, at, out, |this, turn| {
             let mut effects = Outbox::new();
-            this.jobs.on_moved_here(task, (now, at), &mut effects);
+            let gpus = this.gpus_of(task).unwrap_or_default();
+            this.jobs.on_moved_here(task, gpus, (now, at), &mut effects);
             this.route_jobs(effects, turn);
         });
+    }
+
+    /// The id, the index and the model of each GPU of a running task.
+    fn gpus_of(&self, task: TaskId) -> Option<Vec<(GpuUuid, u32, String)>> {
+        let JobState::Running { place, .. } = &self.jobs.find(task.job)?.state else { return None };
+        let report = self.directory.get(place.node)?.report();
+        let gpus = place.gpus.iter().filter_map(|uuid| report.gpu(uuid));
+        Some(gpus.map(|gpu| (gpu.uuid.clone(), gpu.index, gpu.model.clone())).collect())
     }
 
     /// A temporary node has a new report.

@@ -9,6 +9,7 @@ use super::BYTES_MAX;
 use super::CommandLine;
 use crate::model::cbor::is_default;
 use crate::model::exit_status::ExitStatus;
+use crate::model::id::GpuUuid;
 use crate::model::pipeline::Pipeline;
 use crate::model::platform::Requirements;
 use crate::model::results::DeliveryState;
@@ -117,6 +118,9 @@ pub struct Details {
     /// such nodes, so the record has to say what they were.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) temporary_nodes: Vec<crate::model::id::NodeId>,
+    /// The index and the model of each GPU that it has had on such a node.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) temporary_gpus: Vec<(GpuUuid, u32, String)>,
     /// Its options about files, as its user has given them. The words of a command line lack some
     /// of them, and have what gpuvine has inferred. `None` if they are not known.
     #[serde(skip_serializing_if = "is_default")]
@@ -285,6 +289,7 @@ impl Details {
             text.truncate(text.floor_char_boundary(DETAIL_MAX));
         }
         self.steps.clear();
+        self.temporary_gpus.clear();
         self.result_index = None;
         self.new_files_root = None;
         self.new_files = None;

@@ -3,7 +3,7 @@
 use super::{Effect, Entry, Jobs};
 use crate::core::jobs::departure::Fate;
 use crate::core::jobs::{JobRecord, JobState, Place};
-use crate::model::id::{JobId, NodeId};
+use crate::model::id::{GpuUuid, JobId, NodeId};
 use crate::model::outbox::Outbox;
 use crate::model::task::{AttemptId, TaskId};
 use crate::model::time::{Instant, WallTime};
@@ -41,6 +41,7 @@ impl Jobs {
     pub(crate) fn on_moved_here(
         &mut self,
         task: TaskId,
+        gpus: Vec<(GpuUuid, u32, String)>,
         (now, at): (Instant, WallTime),
         out: &mut Outbox<Effect>,
     ) {
@@ -56,6 +57,7 @@ impl Jobs {
             if !entry.record.spec.details().temporary_nodes.contains(&temporary) {
                 entry.record.spec.details_mut().temporary_nodes.push(temporary);
             }
+            entry.record.spec.details_mut().temporary_gpus = gpus;
             entry.node_is_down = false;
             out.push(Effect::Store(Box::new(entry.record.clone())));
         });

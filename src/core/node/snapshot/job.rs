@@ -358,6 +358,7 @@ impl Node {
                 line.details.held = record.held;
                 line.details.lasts = record.is_lasting();
                 line.details.temporary_nodes.clear();
+                line.details.temporary_gpus.clear();
                 line.details.standing = standing;
                 line.details.running = self.running_elements(record);
                 line.details.failing_nodes = self.failing_nodes(record, now);
@@ -426,8 +427,14 @@ impl Node {
     /// files.
     fn job_place(&self, record: &JobRecord, place: &Place, now: Instant) -> JobPlace {
         let report = self.directory.get(place.node).map(|entry| entry.report());
-        let gpu =
-            |uuid: &GpuUuid| (uuid.clone(), report.and_then(|report| slot(report.gpu(uuid)?)));
+        let gpu = |uuid: &GpuUuid| {
+            let reported = report.and_then(|report| slot(report.gpu(uuid)?));
+            let noted = record.spec.details().temporary_gpus.iter().find(|(of, ..)| of == uuid);
+            (
+                uuid.clone(),
+                reported.or_else(|| noted.map(|(_, index, model)| (*index, model.clone()))),
+            )
+        };
         let mut node = self.place_of(place.node, &place.name, now);
         if !record.spec.details().temporary_nodes.is_empty() && !place.name.is_empty() {
             node.name.clone_from(&place.name);

@@ -21,7 +21,7 @@ async fn results_and_output_outlast_the_pod_while_the_laptop_is_closed() {
     assert_eq!(lab.run("quietly wait train; gpuvine logs train").await, "out\nerr\n");
     assert_eq!(lab.run("quietly pull train; cat runs/model").await, "pod\n");
     lab.run("gpuvine cp train:notes .; test -s notes").await;
-    has(&lab.run("gpuvine show train").await, "pod");
+    has(&lab.run("gpuvine show train").await, "on pod, GPU 0 (simulated A100)");
 }
 
 #[deadline::test]
