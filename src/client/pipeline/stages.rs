@@ -262,7 +262,9 @@ impl Stages {
             if !indexed.as_ref().is_some_and(|indexed| indexed.account.kept.is_empty()) {
                 incomplete.push(job);
             }
-            if let Some(Some(known)) = self.known.get_mut(&id).filter(|_| indexed.is_some()) {
+            if indexed.is_some()
+                && let Some(Some(known)) = self.known.get_mut(&id)
+            {
                 known.files.results = vec![String::new()];
                 known.files.is_inferred = true;
                 known.files.is_here = true;

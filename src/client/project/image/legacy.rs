@@ -42,7 +42,8 @@ pub(super) fn convert(folder: &Path) -> io::Result<()> {
 
 /// Links a file of the archive under its digest, and returns its descriptor.
 fn add_blob(folder: &Path, file: &Path, kind: &str) -> io::Result<Value> {
-    let (file, mut hasher) = (folder.join(file).canonicalize()?, IoWrapper(Sha256::new()));
+    let file = folder.join(file).canonicalize()?;
+    let mut hasher = IoWrapper(Sha256::new());
     let size = io::copy(&mut File::open(&file)?, &mut hasher)?;
     let digest = HEXLOWER.encode(&hasher.0.finalize());
     let blob = folder.join(BLOBS).join(&digest);

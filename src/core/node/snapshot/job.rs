@@ -427,19 +427,19 @@ impl Node {
     /// files.
     fn job_place(&self, record: &JobRecord, place: &Place, now: Instant) -> JobPlace {
         let report = self.directory.get(place.node).map(|entry| entry.report());
-        let gpu = |uuid: &GpuUuid| {
+        let mut gpus = Vec::new();
+        for uuid in &place.gpus {
             let reported = report.and_then(|report| slot(report.gpu(uuid)?));
             let noted = record.spec.details().temporary_gpus.iter().find(|(of, ..)| of == uuid);
-            (
-                uuid.clone(),
-                reported.or_else(|| noted.map(|(_, index, model)| (*index, model.clone()))),
-            )
-        };
+            let noted = noted.map(|(_, index, model)| (*index, model.clone()));
+            gpus.push((uuid.clone(), reported.or(noted)));
+        }
+
         let mut node = self.place_of(place.node, &place.name, now);
         if !record.spec.details().temporary_nodes.is_empty() && !place.name.is_empty() {
             node.name.clone_from(&place.name);
         }
-        JobPlace { node, gpus: place.gpus.iter().map(gpu).collect() }
+        JobPlace { node, gpus }
     }
 }
 
