@@ -56,14 +56,12 @@ pub(crate) enum Ban {
 }
 
 /// The answer to [`Ban`].
+#[serde_with::apply(Option => #[serde(default, skip_serializing_if = "Option::is_none")])]
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Banned {
     /// The id of the expelled node, the name of the removed user, or the id of the revoked ticket.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) expelled: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) removed: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) revoked: Option<String>,
     /// The known machines that are no members any more.
     pub(crate) machines: Vec<String>,

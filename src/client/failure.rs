@@ -29,16 +29,14 @@ const READ_WITHIN: Duration = Duration::from_secs(2);
 const LOOK_UPS_MAX: usize = 2;
 
 /// What is known about a failure besides the job's state.
+#[serde_with::apply(Option => #[serde(skip_serializing_if = "Option::is_none")])]
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Diagnosis {
     /// The line of the output that names the error, or else its last line.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) last_error: Option<String>,
     /// The element or the node rank that has printed that line.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) last_error_of: Option<u32>,
     /// What the user can do.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) hint: Option<String>,
     /// Whether the job's node has not sent the output in time.
     #[serde(skip)]

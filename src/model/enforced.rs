@@ -5,19 +5,16 @@ use serde::{Deserialize, Serialize};
 use crate::model::cbor::is_default;
 
 /// What the tasks of a node cannot exceed, whatever they do. Earlier versions enforce nothing.
+#[serde_with::apply(_ => #[serde(default, skip_serializing_if = "is_default")])]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Enforced {
     /// The GPUs that they were given.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub gpus: bool,
     /// The share of the CPU time that they asked for, if others need the rest.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub cpus: bool,
     /// The memory that they asked for.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub memory: bool,
     /// A number of processes.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub processes: bool,
 }
 

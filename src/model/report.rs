@@ -450,6 +450,7 @@ fn known_health<'de, D: Deserializer<'de>>(from: D) -> Result<GpuHealth, D::Erro
 }
 
 /// A lease, as shown in reports.
+#[serde_with::apply(Option => #[serde(default, skip_serializing_if = "Option::is_none")])]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LeaseView {
     /// The job.
@@ -463,26 +464,21 @@ pub struct LeaseView {
     /// The job's home node.
     pub home: NodeId,
     /// Where the job was submitted, if its home has proven that it was elsewhere.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub submitter: Option<Submitter>,
     /// When the task started, for display.
     pub since: WallTime,
     /// Its progress.
     pub state: LeaseState,
     /// Seconds after which it ends at the latest, if its task has a time limit.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_secs: Option<u64>,
     /// The array, if the job is one of its batches. Users see only the array.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub array: Option<JobId>,
     /// The CPUs and the memory of the node that are kept for it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub machine: MachineNeed,
     /// Memory that the task may use of each of its GPUs, in bytes, if others share them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub share_bytes: Option<u64>,
     /// Memory that it uses of one of them, in bytes, rounded up, if that is more than its share.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub excess_bytes: Option<u64>,
 }
 

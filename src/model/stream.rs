@@ -127,6 +127,7 @@ pub struct Progress {
 }
 
 /// A grant and what to run under it.
+#[serde_with::apply(Option => #[serde(default, skip_serializing_if = "Option::is_none")])]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Offer {
     /// What the controller granted.
@@ -148,7 +149,6 @@ pub struct Offer {
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_from_elsewhere: bool,
     /// Proves whose job it is then.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mandate: Option<super::mandate::Presented>,
     /// See [`TaskHome::secret`](super::replica::TaskHome::secret).
     #[serde(default, skip_serializing_if = "is_default")]
@@ -161,17 +161,14 @@ pub struct Offer {
     #[serde(default, skip_serializing_if = "is_default")]
     pub restarts: u64,
     /// The elements to run, if the job is an array.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batch: Option<Batch>,
     /// The other tasks, if the job runs on several nodes. This one starts only after
     /// [`ToExecutor::HomeConfirmed`] has brought the port for all.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub team: Option<Team>,
     /// The CPUs and the memory that are kept for the task. Earlier versions ignore them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub machine: MachineNeed,
     /// How long the task has waited for its GPUs, for the usage that its node records.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waited_ms: Option<u64>,
 }
 

@@ -135,26 +135,21 @@ pub enum Notice {
 }
 
 /// What the rules of the queue mean for a waiting job.
+#[serde_with::apply(_ => #[serde(skip_serializing_if = "is_default")])]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Standing {
     /// The GPUs that are reserved for it, if that keeps other jobs from starting.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) reserved: Vec<GpuUuid>,
     /// Since when. The home sets this.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) reserved_at: Option<WallTime>,
     /// The nodes on which jobs will give way to it, as soon as its home has asked those nodes.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) to_check: Vec<NodeId>,
     /// Whether it could not start even if all other jobs ended, because no node is open to it or
     /// because its time limit is above a cap. The home sets both.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) lacks_nodes: bool,
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) exceeds_cap: bool,
     /// For people.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) note: String,
 }
 

@@ -22,27 +22,22 @@ pub type UserRules = BTreeMap<String, UserRule>;
 pub(crate) type UserName<'a> = (Option<NodeId>, &'a str);
 
 /// The rule of one user or group.
+#[serde_with::apply(Option => #[serde(skip_serializing_if = "is_default")])]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UserRule {
     /// Most GPUs that the user, or all members together, may have at once; `u32::MAX` for any
     /// number. With `None`, the founder's `gpus_per_user` applies.
-    #[serde(skip_serializing_if = "is_default")]
     pub gpus: Option<u32>,
     /// Waiting jobs of users with a higher priority start first. The default is 0.
-    #[serde(skip_serializing_if = "is_default")]
     pub priority: Option<i32>,
     /// For how many users it counts in the fair share.
-    #[serde(skip_serializing_if = "is_default")]
     pub share: Option<u32>,
     /// The highest `--priority`.
-    #[serde(skip_serializing_if = "is_default")]
     pub max_priority: Option<i8>,
     /// The longest `--time`; 0 for any.
-    #[serde(skip_serializing_if = "is_default")]
     pub max_time_secs: Option<u64>,
     /// The longest `--grace`.
-    #[serde(skip_serializing_if = "is_default")]
     pub max_grace_secs: Option<u32>,
     /// The users of a group.
     #[serde(skip_serializing_if = "is_default")]

@@ -40,6 +40,7 @@ const FAILURES_MAX: usize = 2_000;
 type FailedRun = (u32, u32, ExitStatus);
 
 /// How far an array is.
+#[serde_with::apply(Option => #[serde(default, skip_serializing_if = "Option::is_none")])]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ArrayProgress {
     /// The elements that no batch has: the position of the first one and their number, in order.
@@ -71,13 +72,10 @@ pub struct ArrayProgress {
     /// How many batches there were.
     batches: u64,
     /// The latest place in the queue that one of them got. The next ones follow it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) key: Option<OrderKey>,
     /// When the first batch was started, in wall-clock time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started: Option<WallTime>,
     /// Why no further element can start.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rejection: Option<Rejection>,
     /// Where the latest batches ended, for the next home: the output of their elements is there.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]

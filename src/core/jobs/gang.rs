@@ -17,20 +17,17 @@ use crate::model::time::WallTime;
 use crate::model::{id::NodeId, task::TaskId};
 
 /// How far a job over several nodes is.
+#[serde_with::apply(Option => #[serde(default, skip_serializing_if = "Option::is_none")])]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct GangProgress {
     /// The port that the node of rank 0 keeps free. Set when all nodes have reserved their GPUs:
     /// from then on, the tasks start.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
     /// The address of that node which all of them can use, if there is one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<IpAddr>,
     /// The first task that failed, by rank.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<(u32, Outcome)>,
     /// How the task with rank 0 ended, and when, while others were running.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_end: Option<(Outcome, WallTime)>,
     /// Whether it had to end: the job was cancelled, or another task had failed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -23,160 +23,112 @@ const DETAIL_MAX: usize = 1_024;
 
 /// Further options of a job, and parts of its state. This type can get new fields; those that
 /// contain it cannot. Texts may be empty.
+#[serde_with::apply(_ => #[serde(skip_serializing_if = "is_default")])]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Details {
     /// Its time limit.
-    #[serde(skip_serializing_if = "is_default")]
     pub time_limit_secs: Option<u64>,
     /// The number of its processes, if its user has named one.
-    #[serde(skip_serializing_if = "is_default")]
     pub tasks: Option<u32>,
     /// The value of `--partition`.
-    #[serde(skip_serializing_if = "is_default")]
     pub partition: String,
     /// The value of `--account`.
-    #[serde(skip_serializing_if = "is_default")]
     pub account: String,
     /// The value of `--comment`. Only the job's user sees this field and the following ones.
-    #[serde(skip_serializing_if = "is_default")]
     pub comment: String,
     /// The value of `--constraint`.
-    #[serde(skip_serializing_if = "is_default")]
     pub constraint: String,
     /// The value of `--dependency`.
-    #[serde(skip_serializing_if = "is_default")]
     pub dependency: String,
     /// The path of its script.
-    #[serde(skip_serializing_if = "is_default")]
     pub script: String,
     /// Its working directory.
-    #[serde(skip_serializing_if = "is_default")]
     pub directory: String,
     /// The file for its standard output, with patterns. Empty unless it is a batch job.
-    #[serde(skip_serializing_if = "is_default")]
     pub output: String,
     /// The same for its standard error.
-    #[serde(skip_serializing_if = "is_default")]
     pub error: String,
     /// The value of `--nice`.
-    #[serde(skip_serializing_if = "is_default")]
     pub nice: i32,
     /// Whether it has `--no-requeue`.
-    #[serde(skip_serializing_if = "is_default")]
     pub forbids_requeue: bool,
     /// Whether it runs in its user's own directory and environment.
-    #[serde(skip_serializing_if = "is_default")]
     pub in_place: bool,
     /// Whether its user holds it, or did when it was cancelled.
-    #[serde(skip_serializing_if = "is_default")]
     pub held: bool,
     /// The umask with which its results are written, if that is not 022.
-    #[serde(skip_serializing_if = "is_default")]
     pub umask: Option<u32>,
     /// Whether it is held because it may have started on a node that was lost.
-    #[serde(skip_serializing_if = "is_default")]
     pub may_have_run: bool,
     /// Whether it is attached, and has `--out`.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) brings_results: bool,
     /// The patterns of that `--out`, from the top of its project. Its words do not have them.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) results: Vec<String>,
     /// The steps that it has run, once its script has ended.
-    #[serde(skip_serializing_if = "is_default")]
     pub steps: Vec<StepView>,
     /// The most memory that its script has used, without its steps.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) max_rss_bytes: Option<u64>,
     /// The jobs whose results it gets, and the paths that it shares.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) pipeline: Option<Box<Pipeline>>,
     /// In a submission: the file with the index of the job's project, on the user's machine.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) result_index: Option<Box<str>>,
     /// Whether gpuvine has chosen the results, and not the job's user.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) infers_results: bool,
     /// In a submission without results: the project on the user's machine that gets its new files.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) new_files_root: Option<Box<str>>,
     /// Where those files are. Only the node on which the job was submitted knows that.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) new_files: Option<Box<DeliveryState>>,
     /// The services that it calls.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) calls: Vec<String>,
     /// Whether it has `--pass-key`.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) passes_key: bool,
     /// The value of `--no-retry-on`: an exit code after which it is not retried.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) no_retry_on: Option<u8>,
     /// The temporary nodes of its latest attempt, or the one to which it is bound. The mesh forgets
     /// such nodes, so the record has to say what they were.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) temporary_nodes: Vec<crate::model::id::NodeId>,
     /// The index and the model of each GPU that it has had on such a node.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) temporary_gpus: Vec<(GpuUuid, u32, String)>,
     /// Its options about files, as its user has given them. The words of a command line lack some
     /// of them, and have what gpuvine has inferred. `None` if they are not known.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) file_options: Option<Vec<String>>,
     /// The manifest of its home's copy of what it gets from other jobs. No view has this.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) copied_inputs: Option<crate::model::files::FileHash>,
     /// Whether files that `--out` does not name have stayed on a temporary node.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) has_lost_unnamed: bool,
     /// Whether only its `gpuvine run` had some of its files when it got holders.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) lends_files: bool,
     /// Set if it has `--each`.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) sweep: Option<Box<crate::model::sweep::Sweep>>,
     /// Set if it is preemptible: the seconds that it has to save its work. All users see this field
     /// and the following ones.
-    #[serde(skip_serializing_if = "is_default")]
     pub grace_secs: Option<u32>,
     /// Whether it has `--share` without a size.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) measures_share: bool,
     /// Whether its node keeps it from taking more than its share of a GPU's memory.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) is_share_enforced: bool,
     /// Whether it belongs to a `gpuvine run`, and has holders like a detached job.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) lasts: bool,
     /// Whether its `gpuvine run` has to act on a `gpuvine detach`: the job has no holders yet, or
     /// is preemptible, and so was detached from the start.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) is_to_detach: bool,
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) interruptions: Option<Interruptions>,
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) standing: Option<Box<Standing>>,
     /// For an array or a service: where its elements run now.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) running: Option<Box<RunningElements>>,
     /// For an element: whether its times are those of a task that also runs other elements.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) shares_task: bool,
     /// What it requires of its nodes besides resources.
     #[doc(hidden)]
-    #[serde(skip_serializing_if = "is_default")]
     pub requirements: Requirements,
     /// In an explanation: why no node could ever run the job.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) unfit: Option<Box<str>>,
     /// For an array: the nodes on which each element has failed, and how many attempts those were.
-    #[serde(skip_serializing_if = "is_default")]
     pub(crate) failing_nodes: Vec<(String, u32)>,
     /// Set if it is a version of a service. Others see only its options.
     #[doc(hidden)]
-    #[serde(skip_serializing_if = "is_default")]
     pub service: Option<Box<Service>>,
 }
 

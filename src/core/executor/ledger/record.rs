@@ -11,6 +11,7 @@ use crate::model::task::TaskId;
 use crate::model::time::WallTime;
 
 /// A lease as stored next to its task, so that a restarted daemon finds it.
+#[serde_with::apply(Option => #[serde(default, skip_serializing_if = "Option::is_none")])]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LeaseRecord {
     /// The task that holds it.
@@ -23,20 +24,16 @@ pub struct LeaseRecord {
     /// The job's owner.
     pub owner: String,
     /// Where the job was submitted, if that is proven. Earlier versions did not store it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub submitter: Option<Submitter>,
     /// The job's name.
     pub name: String,
     /// When it was made, in wall-clock time.
     pub since: WallTime,
     /// Seconds after which it ends at the latest, if its task has a time limit.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_secs: Option<u64>,
     /// The array, if the task runs a batch of its elements.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub array: Option<JobId>,
     /// The port that the node keeps free, if this is the first task of a job over several nodes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
     /// The tasks of a job over several nodes by rank, with their nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -45,7 +42,6 @@ pub struct LeaseRecord {
     #[serde(default, skip_serializing_if = "is_default")]
     pub machine: MachineNeed,
     /// Memory that the task may use of each GPU, in bytes, if others share them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub share_bytes: Option<u64>,
 }
 
