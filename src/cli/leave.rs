@@ -39,22 +39,27 @@ pub(crate) async fn run(_: Args, client: &Client, printer: &Printer) -> Result<E
     })
 }
 
-/// Returns when the process of the daemon has ended.
-pub(super) async fn stop(client: &Client, printer: &Printer) -> Result<(), Failure> {
+/// Returns when the process of the daemon has ended, with the number of jobs that a drained server
+/// could not give to others.
+pub(super) async fn stop(client: &Client, printer: &Printer) -> Result<u64, Failure> {
     let process = client.process().await?;
     let stops = async {
-        match client.leave_with_jobs_left().await {
+        let jobs = match client.leave_with_jobs_left().await {
+            Ok(jobs) => jobs,
             // The daemon may stop before its response arrives.
-            Ok(0) | Err(ClientError::ConnectionFailed(_)) => {}
-            Ok(jobs) => printer.message(&format!(
+            Err(ClientError::ConnectionFailed(_)) => 0,
+            Err(error) => return Err(error.into()),
+        };
+        if jobs > 0 {
+            printer.message(&format!(
                 "no other server has taken {jobs} of the jobs that this node stores: before you \
                  remove the machine, start the other servers, and run `gpuvine start` and \
                  `gpuvine leave` here again"
-            )),
-            Err(error) => return Err(error.into()),
+            ));
         }
         // So that `gpuvine leave && gpuvine up` works: the folder and the ports must be free.
-        Ok::<_, Failure>(process.ended().await?)
+        process.ended().await?;
+        Ok::<_, Failure>(jobs)
     };
     let what = || "waiting for the daemon to stop".to_owned();
     let mut notice = Notice::new(printer, false);

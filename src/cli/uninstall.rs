@@ -109,7 +109,7 @@ async fn name_losses(
 ) -> Result<(), Failure> {
     if let Some(Daemon { client, node }) = daemon {
         name_only_copies(node, client, printer).await;
-        let jobs = client.own_jobs().await?;
+        let jobs = client.jobs(false).await?;
         let unended: Vec<_> = jobs.iter().filter(|job| !job.state.is_ended()).collect();
         if !unended.is_empty() {
             let names = messages::list(unended.iter().map(|job| &job.name));
@@ -148,7 +148,11 @@ async fn stop(daemon: &Daemon, paths: &Paths, printer: &Printer) -> Result<(), F
     daemon.client.drain_with_warnings(&drain).await?;
     // A job may have started while the user read the question.
     refuse_running_tasks(paths)?;
-    leave::stop(&daemon.client, printer).await
+    if leave::stop(&daemon.client, printer).await? == 0 {
+        return Ok(());
+    }
+    let error = Code::Failed.error("the daemon is stopped, and its files stay");
+    Err(error.hint("to give those jobs up, run `gpuvine uninstall` again").into())
 }
 
 fn remove(files: &[PathBuf]) -> Result<(), Failure> {

@@ -156,7 +156,7 @@ async fn stop(
         let hint = "run `gpuvine drain`, wait until they have ended, and later `gpuvine undrain`";
         return Err(Failure::usage(format!("jobs run on this node ({jobs})")).hint(hint));
     }
-    leave::stop(&client, printer).await
+    leave::stop(&client, printer).await.map(drop)
 }
 
 fn runtime_folder(uid: u32) -> PathBuf {
