@@ -56,13 +56,19 @@ impl ChangeRecord {
         load_if_there(&self.path(task))
     }
 
-    /// A record is not flushed, so it may be empty after a loss of power.
+    /// A record that is not flushed may be empty after a loss of power.
     pub(crate) fn load_or_default<V: DeserializeOwned + Default>(self, task: &Path) -> V {
         self.load(task).ok().flatten().unwrap_or_default()
     }
 
     pub(crate) fn save(self, task: &Path, value: &impl Serialize) -> io::Result<()> {
         save(&self.path(task), value)
+    }
+
+    /// Saves a record that takes the place of a flushed one.
+    pub(crate) fn save_flushed(self, task: &Path, value: &impl Serialize) -> io::Result<()> {
+        self.save(task, value)?;
+        open_read(&self.path(task))?.sync_data()
     }
 
     /// The first bytes of a record that grows, as far as they can be read.

@@ -403,7 +403,7 @@ pub(crate) fn remove_unchanged(folder: &Path) -> io::Result<()> {
         let removed = copies.removed(&top, |index, _| !survey.present.contains(&index));
         has_removed = !removed.is_empty();
         if has_removed {
-            ChangeRecord::Removed.save(folder, &removed)?;
+            ChangeRecord::Removed.save_flushed(folder, &removed)?;
         }
         fs::rename(list, &collected)?;
     }
@@ -413,7 +413,7 @@ pub(crate) fn remove_unchanged(folder: &Path) -> io::Result<()> {
     let replaced = copies.remove_from(&top, &survey.linked, spare.as_ref());
     if !replaced.is_empty() {
         // Without the list, results get other names where they would replace a newer file.
-        let saved = ChangeRecord::Replaced.save(folder, &replaced);
+        let saved = ChangeRecord::Replaced.save_flushed(folder, &replaced);
         best_effort::log("record the changes of", folder, saved);
     }
     spare.map_or(Ok(()), Collecting::finish)?;
