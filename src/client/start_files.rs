@@ -32,6 +32,8 @@ pub(crate) struct StartFiles {
     inherited: Option<Inherited>,
     /// The jobs that it waits for, and whose results it gets from their nodes.
     awaited: BTreeSet<String>,
+    /// The same for jobs without `--out`. Its node says if it does not get their files.
+    awaited_unnamed: BTreeSet<String>,
     present: Option<PresentVersion>,
 }
 
@@ -94,6 +96,8 @@ pub(super) struct EarlierStage {
     pub(super) data: Vec<String>,
     /// Whether gpuvine has chosen that `--out`.
     pub(super) is_inferred: bool,
+    /// Whether it has no `--out`, so that all that it writes is passed on.
+    pub(super) is_unnamed: bool,
     /// Whether the user's folder has its results.
     pub(super) is_here: bool,
     /// Whether they will come there without a further command.
@@ -173,11 +177,18 @@ impl StartFiles {
             inherited.is_indexed =
                 stages.iter().all(|stage| stage.is_indexed || stage.results.is_empty());
         }
-        let away = stages.iter().filter(|stage| !stage.is_here && !stage.results.is_empty());
-        let awaited = away.map(|stage| stage.job.clone()).collect();
+        let mut awaited = BTreeSet::new();
+        let mut awaited_unnamed = BTreeSet::new();
+        for stage in stages.iter().filter(|stage| !stage.is_here) {
+            if !stage.results.is_empty() {
+                awaited.insert(stage.job.clone());
+            } else if stage.is_unnamed {
+                awaited_unnamed.insert(stage.job.clone());
+            }
+        }
         let earlier =
             earlier.map(|earlier| earlier.for_command(&options.command, named.project.as_ref()));
-        let this = Self { named, earlier, inherited, awaited, present };
+        let this = Self { named, earlier, inherited, awaited, awaited_unnamed, present };
         this.check_continues(|present| {
             records.contains(&present.id) && this.shared().iter().any(|it| it.path == present.path)
         })?;
@@ -254,6 +265,10 @@ impl StartFiles {
 
     pub(crate) fn inherits_from_node(&self, job: &str) -> bool {
         self.awaited.contains(job)
+    }
+
+    pub(crate) fn inherits_all_files_of(&self, job: &str) -> bool {
+        self.awaited_unnamed.contains(job)
     }
 
     /// The paths of `--out-shared`.

@@ -243,6 +243,8 @@ impl Search<'_> {
             Action::Upload | Action::Wait => {}
             Action::Fetch => return Ok(watched.lender),
             Action::DownloadFirst => return self.download_first(watched).await,
+            Action::StartWithout { is_final: false, .. }
+                if self.start.inherits_all_files_of(id) => {}
             Action::StartWithout { why, is_final } => {
                 self.progress
                     .message(&format!("the job starts without the results of job {id}: {why}"));

@@ -158,6 +158,7 @@ impl Stages {
                 .flat_map(|value| pattern(value, root, folder))
                 .collect(),
             is_inferred: job.details.infers_results,
+            is_unnamed: !has_results(job),
             is_here,
             is_coming: is_on_way && !is_foreign,
             is_indexed: pipeline.shared.is_empty() && index_of(root).job(&job.id).is_some(),
@@ -318,7 +319,8 @@ impl Stages {
         let mut all = Vec::new();
         for (_, Known { files, shared, .. }) in self.up_to(last) {
             let results = shared.iter().filter(is_away).map(|it| escape_glob(&it.path)).collect();
-            all.extend([files.clone(), EarlierStage { results, is_here: false, ..files.clone() }]);
+            let away = EarlierStage { results, is_here: false, is_unnamed: false, ..files.clone() };
+            all.extend([files.clone(), away]);
         }
         all
     }

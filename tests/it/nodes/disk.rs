@@ -266,10 +266,12 @@ async fn jobs_and_logs_say_when_files_were_removed_and_why() {
     assert!(why.starts_with("files removed 20") && why.ends_with("Z: files are kept for 1ms"));
     assert!(!file.exists());
     let jobs = alpha.output(&["jobs"]).await.unwrap();
-    assert!(jobs.contains("exit code 0; ran ") && jobs.contains(&why), "{jobs}");
+    // People get the time in their own zone.
+    let in_table = jobs.contains("; files removed 20") && jobs.contains(": files are kept for 1ms");
+    assert!(jobs.contains("exit code 0; ran ") && in_table, "{jobs}");
     let output = gpuvine(alpha, &["logs", &job], b"").await;
     assert_eq!(code(&output), 1);
-    assert!(text(&output.stderr).contains(&why), "{}", text(&output.stderr));
+    assert!(text(&output.stderr).contains(": files are kept for 1ms"), "{output:?}");
     mesh.stop().await.unwrap();
 }
 

@@ -189,7 +189,7 @@ async fn nobody_waits_for_a_log_whose_folder_was_renamed() {
     std::fs::rename(mesh.root().join("project"), mesh.root().join("renamed")).unwrap();
     mesh.nodes[1].start(None).await.unwrap();
     let waited = gpuvine(&mesh.nodes[1], &["wait", &job], b"").await;
-    let names_folder = text(&waited.stdout).contains("project is gone");
+    let names_folder = text(&waited.stdout).contains("project was moved or deleted");
     assert!(code(&waited) == 1 && names_folder, "{waited:?}");
     mesh.stop().await.unwrap();
 }

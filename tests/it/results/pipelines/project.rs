@@ -85,7 +85,7 @@ async fn options_are_understood_as_people_type_them() {
     has(&desk.run("gpuvine run t.sh --gpus 2").await, "options of gpuvine come before the command");
     let script = "export HOME=$PWD/../ada; gpuvine run -q --file job.toml t.sh 1; cat ~/a.log";
     assert_eq!(desk.run(script).await, "1\n");
-    for (typed, time) in [("9:00", "T09:00"), ("midnight", "T00:00"), ("'9:30 PM'", "T21:30")] {
+    for (typed, time) in [("9:00", " 09:00"), ("midnight", " 00:00"), ("'9:30 PM'", " 21:30")] {
         has(&desk.run(&format!("export TZ=UTC; gpuvine submit -H -b {typed} true")).await, time);
     }
     let script = "printf 'a\\r\\n \\r\\n' | gpuvine secret set A 2>/dev/null >&2

@@ -101,7 +101,7 @@ async fn a_lent_checkpoint_that_the_first_node_deletes_leaves_no_folder() {
 
     desk.run(&format!(
         "gpuvine submit -J a {OPTIONS} sh save.sh 2 go
-        while [ -e ck/step-1/model ]; do sleep 0.1; done; gpuvine cp code a:go; gpuvine wait a"
+        until [ -e ck/step-2/model ]; do sleep 0.1; done; gpuvine cp code a:go; gpuvine wait a"
     ))
     .await;
     assert_eq!(desk.run("ls ck").await, "step-2\n");

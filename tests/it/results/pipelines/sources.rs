@@ -203,10 +203,11 @@ async fn results_that_run_could_not_bring_reach_the_next_job_from_their_node() {
     let desk = Desk::new(&[]).await;
     // The link leads to a disk that is not mounted.
     desk.ends(1, &format!("ln -s /unmounted data; gpuvine run -J a --out data {PREPARE}")).await;
-    has(&desk.run("gpuvine wait a").await, "its node keeps the files that were not downloaded");
+    has(&desk.ends(1, "gpuvine wait a").await, "its node keeps the files that were not downloaded");
     assert_eq!(desk.run("rm data; gpuvine run -q --after a cat data/x").await, "new\n");
     let told = desk.ends(2, "mkdir data; gpuvine run --after a --data data true").await;
-    desk.run(told.split('`').nth(1).unwrap()).await;
+    // As in a terminal, the second command of the advice runs whatever the first one returns.
+    desk.run(&format!("set +e; {}", told.split('`').nth(1).unwrap())).await;
     assert_eq!(desk.run("gpuvine run -q --data data cat data/x").await, "new\n");
     desk.mesh.stop().await.unwrap();
 }
@@ -282,12 +283,16 @@ async fn a_folder_that_is_too_deep_to_search_is_not_delivered() {
 
 #[deadline::test]
 #[ignore = "slow"]
-async fn a_submission_warns_if_the_files_of_a_job_without_out_were_removed() {
+async fn removed_files_of_a_job_without_out_come_from_here_or_are_named() {
     let desk = Desk::with_desktop(&[("code", "")]).await;
     desk.run("gpuvine submit -J first touch made; gpuvine submit -J empty true").await;
     desk.run("gpuvine wait first empty").await;
     assert_eq!(desk.run("gpuvine run -q --after first --after empty ls made").await, "made\n");
     desk.run("while gpuvine clean --yes first 2>&1 | grep -q unfinished; do sleep 0.1; done").await;
-    has(&desk.run("gpuvine submit --after first true").await, "starts without the files that job");
+    assert_eq!(desk.run("gpuvine run -q --after first ls made").await, "made\n");
+
+    desk.run("gpuvine submit -J kept --no-auto touch left; gpuvine wait kept").await;
+    desk.run("while gpuvine clean --yes kept 2>&1 | grep -q unfinished; do sleep 0.1; done").await;
+    has(&desk.run("gpuvine submit --after kept true").await, "starts without the files that job");
     desk.mesh.stop().await.unwrap();
 }
