@@ -106,7 +106,9 @@ def call_until_answered(lab, step):
     def is_answered_or_excused():
         nonlocal answer
         port = port_of(lab, step.machine)
-        answer = store_row(lab, step, port) if port else lab.connections[step.machine].stderr
+        connect = lab.connections[step.machine]
+        # With --json, an error goes to standard output.
+        answer = store_row(lab, step, port) if port else connect.stderr + connect.stdout
         if re.search(r"\b0 of \d+ matching GPUs free", answer):
             # Jobs that wait at their gates have all GPUs.
             waiting.unblock(lab, [job for job in lab.jobs.values() if not job.is_held])

@@ -23,7 +23,7 @@ def check_unit(lab, reference, unit, machine):
         return
 
     values = {item: it for item, it in reference.initial.items() if files.unit_of(item) == unit}
-    is_download = home and not values and not any(it.writer.named for it in home)
+    is_download = home and not values
     values |= {version.item: version.value for version in home}
     kept = {item: value for item, value in values.items() if value}
     found = files.items(lab.machines.project(machine), unit)
