@@ -15,6 +15,7 @@ pub(crate) mod shield;
 pub(crate) mod site;
 mod strangers;
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -218,7 +219,7 @@ async fn serve_connection<'a>(
         let answered = answer(request);
         Box::pin(async {
             let response = answered.await.unwrap_or_else(|error| refusal(&error));
-            Ok::<_, !>(guard::readable_for(origin, response))
+            Ok::<_, Infallible>(guard::readable_for(origin, response))
         })
     });
     let served = async {

@@ -3,6 +3,7 @@
 //! A ticket is a secret: error messages never contain it, and it is removed from the process's
 //! command line at startup.
 
+use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fmt;
 use std::fs::File;
@@ -42,9 +43,9 @@ impl fmt::Debug for Join {
 }
 
 impl FromStr for Join {
-    type Err = !;
+    type Err = Infallible;
 
-    fn from_str(text: &str) -> Result<Self, !> {
+    fn from_str(text: &str) -> Result<Self, Infallible> {
         Ok(match text.strip_prefix('@') {
             Some(path) => Self::File(path.into()),
             None if text == "-" => Self::Stdin,
@@ -87,7 +88,7 @@ impl Join {
         let arguments: Vec<OsString> = std::env::args_os().skip(1).map(hidden).collect();
         // The ticket fits in the pipe's buffer of 64 KiB, so the write does not block.
         if found && ticket.len() <= TEXT_MAX {
-            let again = || -> io::Result<!> {
+            let again = || -> io::Result<Infallible> {
                 let (stdin, mut ticket_in) = io::pipe()?;
                 ticket_in.write_all(ticket.as_bytes())?;
                 drop(ticket_in);

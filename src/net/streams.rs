@@ -5,6 +5,7 @@
 //! in their connection's queue, and several can be opened at once.
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::future::{Future as _, Ready, ready};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -202,7 +203,7 @@ impl Drop for Handler {
 }
 
 impl ConnectionHandler for Handler {
-    type FromBehaviour = !;
+    type FromBehaviour = Infallible;
     type ToBehaviour = (StreamProtocol, ConnectionStream);
     type InboundProtocol = Serve;
     type OutboundProtocol = ReadyUpgrade<StreamProtocol>;
@@ -235,8 +236,8 @@ impl ConnectionHandler for Handler {
         Poll::Ready(None)
     }
 
-    fn on_behaviour_event(&mut self, never: !) {
-        never
+    fn on_behaviour_event(&mut self, never: Infallible) {
+        match never {}
     }
 
     fn on_connection_event(
@@ -283,8 +284,8 @@ impl UpgradeInfo for Serve {
 
 impl InboundUpgrade<Stream> for Serve {
     type Output = (StreamProtocol, Stream);
-    type Error = !;
-    type Future = Ready<Result<Self::Output, !>>;
+    type Error = Infallible;
+    type Future = Ready<Result<Self::Output, Infallible>>;
 
     fn upgrade_inbound(self, stream: Stream, protocol: StreamProtocol) -> Self::Future {
         ready(Ok((protocol, stream)))

@@ -8,6 +8,7 @@ mod gpus;
 mod node;
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 
 use axum::http::header::{ALLOW, CONTENT_TYPE};
 use axum::http::{Method, StatusCode};
@@ -120,7 +121,7 @@ async fn accept(listener: TcpListener, scrapes: Scrapes) {
 async fn serve(stream: TcpStream, scrapes: Scrapes) {
     let service = service_fn(move |request| {
         let scrapes = scrapes.clone();
-        async move { Ok::<_, !>(answer(request, &scrapes).await) }
+        async move { Ok::<_, Infallible>(answer(request, &scrapes).await) }
     });
     let mut http = http1::Builder::new();
     http.keep_alive(false).max_buf_size(REQUEST_MAX);

@@ -193,7 +193,7 @@ TABLE = {
     "rejected at once": Excuse(COMMAND, "^submit: .* was rejected", causes.has_not_succeeded),
     "job has ended": Excuse(
         COMMAND,
-        r"^(hold|release|cancel|requeue|update|sync|detach): .*(has succeeded|has failed|was cancelled|was rejected|has (already )?ended|does not run$)",
+        r"^(hold|release|cancel|requeue|update|sync|detach): .*(has succeeded|has failed|was cancelled|was rejected|is lost|has (already )?ended|does not run$)",
         causes.may_have_ended,
     ),
     "job has started": Excuse(

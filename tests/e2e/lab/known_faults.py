@@ -4,6 +4,10 @@ KNOWN_FAULTS = {
         "a job does not succeed",
         "a job on two nodes is lost if 30 days pass at once and its laptop then loses power",
     ),
+    "retire-under-shared-path": (
+        "a server cannot retire",
+        "a shared path stays on a drained server while a job that is bound to that server waits",
+    ),
     "renamed-program": (
         "the project differs from the local directory",
         "a program that a job with --auto renames stays on its node, and keeps its old name here",

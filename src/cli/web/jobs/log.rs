@@ -1,5 +1,7 @@
 //! The unchanged output of a job, as one line of JSON for each piece. The page saves it as a file.
 
+use std::convert::Infallible;
+
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse as _, Response};
@@ -67,7 +69,7 @@ pub(super) async fn json_lines(
     };
     worker.spawn(work).await;
     let lines = stream::poll_fn(move |context| {
-        let line = |piece: Value| Ok::<_, !>(format!("{piece}\n"));
+        let line = |piece: Value| Ok::<_, Infallible>(format!("{piece}\n"));
         receiver.poll_recv(context).map(|piece| piece.map(line))
     });
     // Without the second header, nginx would hold back the lines.

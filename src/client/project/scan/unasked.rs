@@ -2,6 +2,7 @@
 //! their user changes them, pulls them or adds them to git.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
@@ -76,7 +77,7 @@ impl Scan {
         let Ok(signs) = map_parallel(&files, |(), _, (path, stamp)| {
             let by_name = has_name_of_key(path).then_some(Sign::Strong);
             let sign = by_name.or_else(|| keys.sign_in(&at(path), stamp));
-            Ok::<_, !>(sign.map(|sign| (*path, sign)))
+            Ok::<_, Infallible>(sign.map(|sign| (*path, sign)))
         });
 
         let suspects = files_with_keys(&Vec::from_iter(signs.into_iter().flatten()));
