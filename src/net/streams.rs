@@ -260,7 +260,7 @@ impl ConnectionHandler for Handler {
                     StreamUpgradeError::Timeout => NetError::Timeout,
                     StreamUpgradeError::NegotiationFailed => NetError::Unsupported,
                     StreamUpgradeError::Io(error) => NetError::Io(error),
-                    StreamUpgradeError::Apply(never) => never,
+                    StreamUpgradeError::Apply(never) => match never {},
                 };
                 let _ = info.answer.send(Err(error));
             }

@@ -12,6 +12,11 @@ KNOWN_FAULTS = {
         "the project differs from the local directory",
         "a program that a job with --auto renames stays on its node, and keeps its old name here",
     ),
+    # `.ci/simulate` replays this one.
+    "simulator seed 10810261": (
+        "outcome_recorded_once",
+        "a rejected job gets another reason on its submitter when most of its holders are expelled",
+    ),
     # The seed shows this one with the simulator and the options of commit 45781ddc.
     "simulator seed 731065": (
         "queue_keeps_order",
