@@ -3,7 +3,7 @@
 use std::fmt;
 
 use biscuit_auth::macros::biscuit;
-use biscuit_auth::{Algorithm, KeyPair, PrivateKey};
+use biscuit_auth::{Algorithm, PrivateKey};
 use zeroize::Zeroizing;
 
 use super::act::{ActError, Actor, Deed, Envelope};
@@ -135,7 +135,7 @@ impl Signer {
             builder = builder.fact(biscuit_auth::macros::fact!("after({act})"))?;
         }
         let issuer = self.credential.as_ref().map(|credential| &credential.token);
-        Token::new(issuer, &builder.build(&KeyPair::from(&private))?)
+        Token::new(issuer, &builder.build(&private)?)
     }
 }
 

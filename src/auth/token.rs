@@ -312,6 +312,7 @@ fn limited(builder: AuthorizerBuilder) -> AuthorizerBuilder {
     builder.set_limits(AuthorizerLimits {
         max_facts: 64,
         max_iterations: 16,
+        max_steps: 100_000,
         // The other limits are reached sooner, unless this machine is very busy.
         max_time: Duration::from_secs(5),
     })

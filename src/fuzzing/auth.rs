@@ -4,7 +4,7 @@ use std::sync::{Arc, LazyLock};
 
 use biscuit_auth::builder::{BiscuitBuilder, Term, fact, int, string};
 use biscuit_auth::macros::block;
-use biscuit_auth::{Algorithm, KeyPair, PrivateKey};
+use biscuit_auth::{Algorithm, PrivateKey};
 use data_encoding::BASE64URL_NOPAD;
 use libp2p::core::muxing::SubstreamBox;
 use serde::{Deserialize, Serialize};
@@ -262,7 +262,7 @@ impl Fact {
 }
 
 fn biscuit(signer: u8, issued: &[Fact], peer: String, appended: &[Fact]) -> Option<Vec<u8>> {
-    let root = KeyPair::from(&PrivateKey::from_bytes(&[signer; 32], Algorithm::Ed25519).unwrap());
+    let root = PrivateKey::from_bytes(&[signer; 32], Algorithm::Ed25519).unwrap();
     let first = issued.iter().try_fold(BiscuitBuilder::new(), |all, it| all.fact(it.built()));
     let binding = block!("check if peer({peer});");
     let second = appended.iter().try_fold(binding, |all, it| all.fact(it.built()));
