@@ -9,6 +9,7 @@
 
 use super::held::is_small;
 use super::{Effect, JobInput, REPLACE_AFTER, Register, Replicas, Role, TAKE_OVER_MAX, record};
+use crate::core::jobs::JobRecord;
 use crate::model::id::{JobId, NodeId};
 use crate::model::outbox::Outbox;
 use crate::model::replica::{Message, Replica};
@@ -70,6 +71,25 @@ impl Replicas {
     ) {
         let is_former = |it: &&Replica| !it.holders.nodes.contains(&self.first.node);
         let Some(record) = self.held.latest(job).filter(is_former).and_then(record) else { return };
+        self.replace_home(record, home, now, out);
+    }
+
+    /// Reads the register of which this node has stored a record, in order to become the home.
+    fn replace_home(
+        &mut self,
+        record: Box<JobRecord>,
+        home: NodeId,
+        now: Instant,
+        out: &mut Outbox<Effect>,
+    ) {
+        let job = record.spec.id;
+        let is_former = record.holders.all().all(|holder| holder != self.first.node);
+        if is_former && record.holders.are_mostly(&self.expelled) {
+            // No majority can answer, and the record may be older than an end that this node knows.
+            self.held.discard(job);
+            out.push(Effect::Forget(job));
+            return;
+        }
         self.read_register(record, now, out);
         if let Some(entry) = self.entries.get_mut(&job) {
             entry.relieves = Some(home);
@@ -154,10 +174,8 @@ impl Replicas {
             }
             _ => {}
         }
-        let Some(record) = record else { return };
-        self.read_register(record, now, out);
-        if let Some(entry) = self.entries.get_mut(&job) {
-            entry.relieves = Some(from);
+        if let Some(record) = record {
+            self.replace_home(record, from, now, out);
         }
     }
 
