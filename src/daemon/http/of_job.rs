@@ -14,7 +14,7 @@ use axum::response::Response;
 
 use super::attach::Upgrade;
 use super::jobs::access;
-use super::remote::{self, FOR_JOB};
+use super::remote::{self, Asker, FOR_JOB};
 use super::{Api, Peer, User};
 use crate::api::{ApiError, Code, TASK_KEY_HEADER};
 use crate::core::node::Input;
@@ -29,6 +29,9 @@ use crate::wire::stream::{join, unframed};
 /// What can follow the job in the path of such a request.
 const VERBS: [&str; 4] = ["", "cancel", "requeue", "update"];
 
+/// What only the daemon of a node can ask, for the `gpuvine run` of a job that has another home.
+const VERBS_OF_WINDOW: [&str; 2] = ["detach", "input"];
+
 /// Most streams of one task to the others of its job.
 const STREAMS_MAX: usize = 2 * crate::model::gang::NODES_MAX as usize;
 
@@ -42,7 +45,9 @@ pub(super) async fn identify(
 ) -> Result<Option<(NodeId, JobId)>, ApiError> {
     if let Some(node) = peer.node {
         let job = headers.get(FOR_JOB).and_then(|it| it.to_str().ok()?.parse().ok());
-        if let Some(job) = job.filter(|job| is_about(path, *job)) {
+        if let Some(job) =
+            job.filter(|job| is_about(path, *job, &[&VERBS[..], &VERBS_OF_WINDOW].concat()))
+        {
             if !api.ask(|reply| inbox::Request::IsInvolved(job, node, reply)).await? {
                 return Err(Code::NoSuchJob.error(format!("job {job} has no task there")));
             }
@@ -54,7 +59,7 @@ pub(super) async fn identify(
         return Ok(None);
     }
     let (task, is_person) = task(api, headers)?;
-    if is_about(path, task.job) {
+    if is_about(path, task.job, &VERBS) {
         peer.user = User::Job(task.job);
         let home = task.home.lock().node;
         return Ok((home != api.streams.me).then_some((home, task.job)));
@@ -72,12 +77,12 @@ fn task(api: &Api, headers: &HeaderMap) -> Result<(Arc<LocalTask>, bool), ApiErr
     api.streams.executor.launcher.task_with_key(key).ok_or_else(unknown)
 }
 
-/// Whether a path is one that a task may use, and names this job or a part of it.
-fn is_about(path: &str, job: JobId) -> bool {
+/// Whether a path has one of these verbs, and names this job or a part of it.
+fn is_about(path: &str, job: JobId, verbs: &[&str]) -> bool {
     let Some(rest) = path.strip_prefix("/v1/jobs/") else { return false };
     let (name, verb) = rest.split_once('/').unwrap_or((rest, ""));
     let name = name.split(['.', '%']).next().unwrap_or_default();
-    VERBS.contains(&verb) && (name == job.to_string() || name == job.number().to_string())
+    verbs.contains(&verb) && (name == job.to_string() || name == job.number().to_string())
 }
 
 /// Passes a request about a job on to its home.
@@ -87,8 +92,7 @@ pub(super) async fn forward(
     (home, job): (NodeId, JobId),
     request: Request,
 ) -> Result<Response, ApiError> {
-    let (response, _) =
-        remote::send_as(api, peer, home, request, Some((FOR_JOB, job.to_string()))).await?;
+    let (response, _) = remote::send(api, peer, home, request, Asker::Job(job)).await?;
     Ok(response.map(Body::new))
 }
 

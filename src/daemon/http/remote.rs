@@ -33,7 +33,7 @@ use crate::content;
 use crate::core::node::Input;
 use crate::daemon::executor::Caller;
 use crate::daemon::inbox;
-use crate::model::id::NodeId;
+use crate::model::id::{JobId, NodeId};
 use crate::model::limits::API_STREAMS_MAX;
 use crate::model::report::clip;
 use crate::model::time::Duration;
@@ -51,6 +51,23 @@ const AS_ADMIN: &str = "gpuvine-admin";
 
 /// The header with which a node says for which job it asks.
 pub(super) const FOR_JOB: &str = "gpuvine-job";
+
+/// For whom a node asks another one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Asker {
+    /// The user that its membership names.
+    User,
+    Admin,
+    /// A job that it has submitted or runs. That needs no user in its membership.
+    Job(JobId),
+}
+
+impl Asker {
+    /// An admin if the caller is one.
+    pub(super) fn strongest(api: &Api, peer: &Peer) -> Self {
+        if api.check_admin(peer).is_ok() { Self::Admin } else { Self::User }
+    }
+}
 
 /// Bytes of the answer to a cancellation.
 const JOB_VIEW_MAX: usize = 1024 * 1024;
@@ -162,7 +179,8 @@ pub(super) async fn forward(
         return Err(Code::BadNode.error(format!("this is the node itself: use /v1/{rest}")));
     }
     let path = format!("/v1/{rest}");
-    pass_on(&api, &peer, (node, &path), request, as_admin).await
+    let asker = if as_admin { Asker::Admin } else { Asker::User };
+    pass_on(&api, &peer, (node, &path), request, asker).await
 }
 
 /// Sends a request to this path of a node, and joins the two connections if they are upgraded.
@@ -171,14 +189,14 @@ pub(super) async fn pass_on(
     peer: &Peer,
     (node, path): (NodeId, &str),
     mut request: Request,
-    as_admin: bool,
+    asker: Asker,
 ) -> Result<Response, ApiError> {
     *request.uri_mut() = path.parse::<Uri>().map_err(|_| no_such_path())?;
     let has_files = ["/edits", "/folder"].iter().any(|end| request.uri().path().ends_with(end));
     let is_cancel = ["/cancel", "/end"].iter().any(|end| request.uri().path().ends_with(end));
     let client = request.extensions_mut().remove::<OnUpgrade>();
-    let (mut response, place) = send(api, peer, node, request, as_admin).await?;
-    if as_admin && is_cancel && response.status().is_success() {
+    let (mut response, place) = send(api, peer, node, request, asker).await?;
+    if asker == Asker::Admin && is_cancel && response.status().is_success() {
         return record_cancel(api, peer, response.map(Body::new)).await;
     }
     if let (StatusCode::SWITCHING_PROTOCOLS, Some(client)) = (response.status(), client) {
@@ -219,24 +237,18 @@ pub(super) async fn send(
     api: &Api,
     peer: &Peer,
     node: NodeId,
-    request: Request,
-    as_admin: bool,
-) -> Result<(http::Response<Incoming>, Arc<ForwardPermit>), ApiError> {
-    send_as(api, peer, node, request, as_admin.then(|| (AS_ADMIN, "1".to_owned()))).await
-}
-
-/// The same with a header that says for whom this node asks.
-pub(super) async fn send_as(
-    api: &Api,
-    peer: &Peer,
-    node: NodeId,
     mut request: Request,
-    claim: Option<(&'static str, String)>,
+    asker: Asker,
 ) -> Result<(http::Response<Incoming>, Arc<ForwardPermit>), ApiError> {
     // Any user of this machine could have set them.
     for name in [AS_ADMIN, FOR_JOB, TASK_KEY_HEADER] {
         request.headers_mut().remove(name);
     }
+    let claim = match asker {
+        Asker::User => None,
+        Asker::Admin => Some((AS_ADMIN, "1".to_owned())),
+        Asker::Job(job) => Some((FOR_JOB, job.to_string())),
+    };
     if let Some((name, value)) = claim {
         request
             .headers_mut()

@@ -14,6 +14,7 @@ use crate::api::{ApiError, Code, ErrorBody, NodeStatus};
 use crate::auth::Deed;
 use crate::core::node::snapshot::{NodeSnapshot, Snapshot};
 use crate::core::policy::Action;
+use crate::daemon::http::remote::Asker;
 use crate::daemon::http::{Api, Peer, remote};
 use crate::daemon::inbox::{AboutServers, Request};
 use crate::daemon::watch::members_api;
@@ -85,8 +86,8 @@ impl Api {
     async fn lost_on(&self, peer: &Peer, server: NodeId, lost: &Lost) -> Result<usize, ApiError> {
         let request = http::Request::post("/v1/lost").header(http::header::HOST, "gpuvine");
         let request = request.body(Body::from(json!(lost).to_string())).map_err(invalid)?;
-        let as_admin = self.check_admin(peer).is_ok();
-        let (answer, _place) = remote::send(self, peer, server, request, as_admin).await?;
+        let asker = Asker::strongest(self, peer);
+        let (answer, _place) = remote::send(self, peer, server, request, asker).await?;
         let body = axum::body::to_bytes(Body::new(answer.into_body()), ANSWER_MAX).await;
         let body = body.map_err(|error| Code::NoAnswer.error(error.to_string()))?;
         match parse::<ErrorBody>(&body) {

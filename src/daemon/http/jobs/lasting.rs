@@ -11,9 +11,10 @@ use crate::api::json::Json;
 use crate::api::{ApiError, Code, JobStatus, JobView, messages};
 use crate::core::jobs::Input;
 use crate::daemon::http::attach::{Upgrade, feed};
+use crate::daemon::http::remote::{self, Asker};
 use crate::daemon::http::submit::accepted::until_safe;
 use crate::daemon::http::submit::draft::check_results;
-use crate::daemon::http::{Api, Peer, remote};
+use crate::daemon::http::{Api, Peer};
 use crate::daemon::inbox::{self, Found, Lasting};
 use crate::daemon::views;
 use crate::model::change::JobChange;
@@ -82,7 +83,7 @@ pub(in crate::daemon::http) async fn input(
     }
     if let Some(home) = api.ask(|reply| inbox::Request::HomeOf(job, reply)).await? {
         let path = format!("/v1/jobs/{job}/input?stdin={from}");
-        return remote::pass_on(&api, &peer, (home, &path), request, false).await;
+        return remote::pass_on(&api, &peer, (home, &path), request, Asker::Job(job)).await;
     }
     let upgrade = Upgrade::of(&mut request)?;
     let (sender, input, taken) = user_input();
@@ -112,7 +113,7 @@ pub(in crate::daemon::http) async fn detach(
     }
     if let Some(home) = api.ask(|reply| inbox::Request::HomeOf(job, reply)).await? {
         let path = format!("/v1/jobs/{job}/detach");
-        return remote::pass_on(&api, &peer, (home, &path), request, false).await;
+        return remote::pass_on(&api, &peer, (home, &path), request, Asker::Job(job)).await;
     }
     let Some(command) = command_of(&api, job).await? else {
         return Err(Code::NotReady.error(format!("job {job} is being handed over")));

@@ -12,6 +12,7 @@ use crate::api::{ApiError, Code, Drain, NodeView};
 use crate::auth::Deed;
 use crate::core::policy::Action;
 use crate::daemon::http::admin::affected;
+use crate::daemon::http::remote::Asker;
 use crate::daemon::http::{Api, Peer, remote, stopping};
 use crate::daemon::{inbox, views};
 use crate::model::report::fits;
@@ -53,8 +54,10 @@ pub(in crate::daemon::http) async fn drain(
                 .header(CONTENT_TYPE, "application/json")
                 .body(Body::from(body.unwrap_or_default()))
                 .map_err(|error| Code::BadRequest.error(error.to_string()))?;
-            let as_admin = api.check_admin(&peer).is_ok();
-            remote::send(&api, &peer, node, request, as_admin).await?.0.map(Body::new)
+            remote::send(&api, &peer, node, request, Asker::strongest(&api, &peer))
+                .await?
+                .0
+                .map(Body::new)
         }
     };
     if is_change && response.status().is_success() {

@@ -21,6 +21,7 @@ use crate::clock;
 use crate::config::Config;
 use crate::core::node::snapshot::{NodeSnapshot, Snapshot};
 use crate::core::policy::Action;
+use crate::daemon::http::remote::Asker;
 use crate::daemon::http::{Api, Peer, no_such_path, remote};
 use crate::daemon::inbox;
 use crate::daemon::mesh::reach::answers_at;
@@ -229,7 +230,7 @@ pub(in crate::daemon::http) async fn reachability(
             let request =
                 Request::post("/v1/dial-back").header(HOST, "gpuvine").body(Body::empty());
             let (response, _place) =
-                remote::send(&api, &peer, node, request.ok()?, false).await.ok()?;
+                remote::send(&api, &peer, node, request.ok()?, Asker::User).await.ok()?;
             let body = axum::body::to_bytes(Body::new(response.into_body()), DIALLED_BYTES_MAX);
             let Dialled { is_reached, now } = serde_json::from_slice(&body.await.ok()?).ok()?;
             let ahead = (i128::from(clock::wall().0) - i128::from(now.0)) / 1_000;

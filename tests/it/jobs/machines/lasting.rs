@@ -1,9 +1,12 @@
 //! `gpuvine run` is a window on a job that lasts. The hand-over takes ten seconds.
 
+use std::process::Stdio;
+
 use rustix::process::Signal;
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
 use super::{Site, ending, has};
+use crate::support::mesh;
 use crate::support::window::Window;
 
 const HANDED_OVER: &str = r#"until_shows laptop train '"home":"alpha"'"#;
@@ -117,6 +120,30 @@ async fn input_arrives_whole_across_the_hand_over() {
 
     let (code, printed, told) = ending(run).await;
     assert_eq!((code, &*printed), (0, "before\nafter\n"), "{told}");
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_laptop_that_has_joined_without_a_user_feeds_and_detaches_its_job() {
+    let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("laptop", "none")]).await;
+    let laptop = &mesh.nodes[1];
+    let mut run = laptop.gpuvine(&["run", "-Jecho", "--no-upload", "cat"]);
+    run.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+    let mut run = run.spawn().unwrap();
+    let mut seen = 0;
+    while !laptop.client().job("echo").await.is_ok_and(|job| job.home == "alpha") {
+        seen = laptop.client().changes(seen).await.unwrap();
+    }
+
+    let mut input = run.stdin.take().unwrap();
+    input.write_all(b"late\n").await.unwrap();
+    let mut output = BufReader::new(run.stdout.take().unwrap()).lines();
+    assert_eq!(output.next_line().await.unwrap().as_deref(), Some("late"));
+
+    has(&laptop.output(&["detach", "echo"]).await.unwrap(), "detached");
+    assert_eq!(run.wait().await.unwrap().code(), Some(75));
+    has(&laptop.output(&["wait", "echo"]).await.unwrap(), "succeeded");
+    mesh.stop().await.unwrap();
 }
 
 #[deadline::test]
