@@ -33,6 +33,7 @@ use tokio::sync::oneshot;
 pub(crate) use self::acts::{ActFiles, StoredPage};
 use self::counters::Counters;
 use self::database::Database;
+pub(crate) use self::database::is_in_use;
 use self::journal::Journal;
 use self::queue::{Done, Group, Receiver, Sender, queue};
 use self::rows::Key;

@@ -9,13 +9,14 @@ use super::exit::{Exit, Failure};
 use super::output::Printer;
 use super::{autostart, leave, secret, slurm, ssh};
 use crate::api::client::Client;
-use crate::api::{Code, Drain, NodeView, messages};
+use crate::api::{Code, Drain, NodeStatus, NodeView, messages};
 use crate::client::folders_of_user;
 use crate::client::progress::{Progress as _, Question};
 use crate::config::{Paths, SYSTEM_SOCKET, machine};
 use crate::daemon::setup;
 use crate::model::shell_command::ShellCommand;
 use crate::runtime::{SHORT_PATHS, processes, remove_dead_links, remove_folder};
+use crate::store;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  gpuvine uninstall && uv tool uninstall gpuvine\n  \
@@ -71,6 +72,10 @@ async fn own_daemon(paths: &Paths) -> Result<Option<Daemon>, Failure> {
     let sockets = [paths.dir.join("gpuvine.sock"), paths.socket.clone()];
     let Some(socket) = sockets.into_iter().find(|socket| UnixStream::connect(socket).is_ok())
     else {
+        if store::is_in_use(&paths.dir) {
+            let told = format!("a daemon uses {}, but does not answer", paths.dir.display());
+            return Err(Code::Failed.error(told).hint("name its socket with --socket").into());
+        }
         return Ok(None);
     };
 
@@ -90,15 +95,27 @@ fn refuse_running_tasks(paths: &Paths) -> Result<(), Failure> {
     Err(error.hint("run `gpuvine drain --wait` first, or cancel what runs here").into())
 }
 
-/// The files and folders that gpuvine has made for this user. The state directory is the last one.
-fn existing_files(paths: &Paths) -> Vec<PathBuf> {
+/// The files and folders that gpuvine may have made for this user beside the state directory.
+fn files_of_user() -> Vec<PathBuf> {
     let mut files = folders_of_user();
     files.extend(secret::folder());
     files.extend(ssh::installed_files());
     files.extend(slurm::install::usual_links());
+    files
+}
+
+/// What is to be removed. The state directory is the last one.
+fn existing_files(paths: &Paths) -> Vec<PathBuf> {
+    let mut files = files_of_user();
+    // The user's other machines go on using what is in a shared home directory.
+    files.retain(|file| !is_shared(file));
     files.push(paths.dir.clone());
     files.retain(|file| file.symlink_metadata().is_ok());
     files
+}
+
+fn is_shared(file: &Path) -> bool {
+    file.parent().is_some_and(machine::is_on_nfs)
 }
 
 /// Names what exists nowhere else.
@@ -127,7 +144,7 @@ async fn name_losses(
         printer.message(&format!("{} may be the only copy of the mesh's key", key.display()));
     }
     let secrets = secret::all()?;
-    if !secrets.is_empty() {
+    if !secrets.is_empty() && !secret::folder().is_some_and(|folder| is_shared(&folder)) {
         let names = messages::list(secrets.iter().map(|(name, _)| name));
         printer.message(&format!("only this machine has your secrets: {names}"));
     }
@@ -147,7 +164,12 @@ async fn stop(daemon: &Daemon, paths: &Paths, printer: &Printer) -> Result<(), F
     let drain = Drain { node: None, drained: true, reason: Some("uninstalled".into()) };
     daemon.client.drain_with_warnings(&drain).await?;
     // A job may have started while the user read the question.
-    refuse_running_tasks(paths)?;
+    if let Err(refusal) = refuse_running_tasks(paths) {
+        if daemon.node.state != NodeStatus::Draining {
+            daemon.client.drain(&Drain { node: None, drained: false, reason: None }).await?;
+        }
+        return Err(refusal);
+    }
     if leave::stop(&daemon.client, printer).await? == 0 {
         return Ok(());
     }
@@ -160,7 +182,9 @@ fn remove(files: &[PathBuf]) -> Result<(), Failure> {
         return Ok(());
     }
 
-    ssh::remove_include().map_err(|error| Failure::because(Code::SshConfig, error))?;
+    if !ssh::installed_files().into_iter().any(|file| is_shared(&file)) {
+        ssh::remove_include().map_err(|error| Failure::because(Code::SshConfig, error))?;
+    }
     for file in files {
         remove_folder(file).map_err(|error| {
             let told = Code::Failed.error(format!("cannot remove {}: {error}", file.display()));
@@ -179,6 +203,10 @@ fn name_the_rest(paths: &Paths, daemon: Option<&Daemon>, printer: &Printer) {
     if paths.dir.exists() {
         let remove = ShellCommand::new("rm").arg("-r").arg(&paths.dir);
         printer.message(&format!("the directory that you have chosen stays: {remove}"));
+    }
+    let shared = files_of_user().into_iter().filter(|file| file.exists() && is_shared(file));
+    for file in shared {
+        printer.message(&format!("other machines share {}, so it stays", file.display()));
     }
     if let Some(Daemon { node, .. }) = daemon {
         let expel = ShellCommand::new("gpuvine").arg("expel").arg(&node.name);

@@ -47,6 +47,12 @@ pub(super) struct Database {
     lock: File,
 }
 
+/// Whether a daemon has opened the database of a state folder.
+pub(crate) fn is_in_use(state: &Path) -> bool {
+    let lock = File::open(state.join("database/lock"));
+    lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
 impl Database {
     /// Opens the database of a state folder, or creates it. Repairs a damaged one.
     pub(super) fn open(state: &Path) -> Result<(Self, Loaded), StoreError> {

@@ -29,6 +29,11 @@ async fn it_names_the_losses_and_then_leaves_only_the_files_of_the_user() {
         assert!(text(&unasked.stderr).contains(part), "{part}: {unasked:?}");
     }
 
+    let hidden = "cd .local/state/gpuvine; mv gpuvine.sock other.sock; status=0
+        gpuvine uninstall --yes || status=$?; mv other.sock gpuvine.sock; exit $status";
+    let hidden = alpha.try_as("ada", hidden).await;
+    assert!(code(&hidden) == 1 && text(&hidden.stderr).contains("a daemon uses"), "{hidden:?}");
+
     alpha.run_as("ada", "gpuvine status; gpuvine uninstall --yes").await;
     assert_eq!(alpha.run_as("ada", FILES).await, "");
     let left = "crontab -l; cat .ssh/config project/model
