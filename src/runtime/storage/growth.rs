@@ -108,20 +108,30 @@ impl UserFolder {
     }
 }
 
-/// Removes the files that were changed since a time, the largest first, until the disk has twice
-/// its margin. With less, the next small file would get another job stopped.
+/// Removes the files that were changed since a time, the largest first, until the disk has room.
 fn remove_largest(permit: &Permit<&Path>, since: Changed) -> io::Result<()> {
     let folder = permit.folder();
     let (top, mut files) = (fs::File::open(folder)?.into(), BinaryHeap::new());
     named_changes(folder, since, |path, bytes| files.push((bytes, path.to_owned())));
-    while let Some((_, path)) = files.pop()
-        && Space::of(folder).map(|space| space.free < 2 * space.margin())?
-    {
+    let mut last_bytes = 0;
+    while let Some((bytes, path)) = files.pop() {
+        let space = Space::of(folder)?;
+        if space.free >= room_wanted(space.margin(), bytes, last_bytes) {
+            break;
+        }
+        last_bytes = bytes;
         let (above, name) = split(path.as_os_str().as_encoded_bytes());
         // A task may have moved the file meanwhile.
         let _ = open_below(&top, above).map(|above| unlinkat(above, name, AtFlags::empty()));
     }
     Ok(())
+}
+
+/// The free bytes from which a file stays. With only the margin, the next small file would get
+/// another job stopped, so the rest of the flood goes too. A much smaller file than the last one is
+/// probably that of another job.
+const fn room_wanted(margin: u64, bytes: u64, last_bytes: u64) -> u64 {
+    if bytes >= last_bytes / 2 { 2 * margin } else { margin }
 }
 
 /// Shows the relative path and the size of each file in a folder that was changed since a time.
