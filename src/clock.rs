@@ -12,7 +12,7 @@ use std::sync::OnceLock;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 
-pub(crate) use self::wait::Wait;
+pub(crate) use self::wait::{TRY_AGAIN, Wait};
 use crate::model::time::{Duration, Instant, WallTime};
 
 /// A time in the time zone of this machine, or of the variable `TZ`.

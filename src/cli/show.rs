@@ -10,7 +10,7 @@ use super::usage;
 use crate::api::client::{Client, Edited};
 use crate::api::{AttemptView, JobView, Revision, messages};
 use crate::client::when::with_local_times;
-use crate::model::id::split_element;
+use crate::model::id::whole_job;
 use crate::model::shell_command::ShellCommand;
 use crate::model::text::printable;
 use crate::results::arrival;
@@ -41,7 +41,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     let find = async |client: &Client| client.find(&job).await;
     let (home, found) = client.until_answered(find).await?;
     let job = home.job(&found.id).await?;
-    let whole = split_element(&job.id).map_or(job.id.as_str(), |(array, _)| array);
+    let whole = whole_job(&job.id);
     let revision = revision_of(whole, &home, client).await;
     let edited = home.edited(whole).await.ok().flatten();
     let gpu_use = usage::of_long_job(client, &job).await;

@@ -15,7 +15,7 @@ use super::project::sweeps::{has_mark, place_of};
 use crate::api::client::{Client, ClientError, Metrics};
 use crate::api::{Code, JobStatus, JobView};
 use crate::metrics::{Axis, Curve, is_better_when_low, is_metric, is_of_validation, key_of, rank};
-use crate::model::id::split_element;
+use crate::model::id::{split_element, whole_job};
 use crate::model::order::Order as _;
 use crate::model::text::printable;
 
@@ -217,7 +217,7 @@ async fn read(home: &Client, id: &str, points: usize) -> Result<(JobView, Metric
             Metrics { curves: Vec::new(), missing }
         }
         Ok(Metrics { curves, missing: None }) if job.files_removed.is_some() => {
-            let job = split_element(id).map_or(id, |(array, _)| array);
+            let job = whole_job(id);
             Metrics { curves, missing: Some(format!("the nodes have removed the files of {job}")) }
         }
         metrics => metrics?,

@@ -28,7 +28,7 @@ use crate::fs::stamp::Stamp;
 use crate::model::compat::features::Release;
 use crate::model::edits::{Applied, NOT_RUNNING, Skipped};
 use crate::model::files::{Entry, Kind, Manifest};
-use crate::model::id::split_element;
+use crate::model::id::whole_job;
 use crate::model::text::printable_bytes;
 use crate::model::time::{Duration, WallTime};
 use crate::results::indexes::index_of;
@@ -289,11 +289,11 @@ impl Syncer {
         let tasks = std::mem::take(&mut self.tasks);
         let stored = std::mem::take(&mut self.stored);
         let (memory, mut watcher) = (self.memory.take(), self.watcher.take());
-        let whole_job = split_element(job).map_or(job, |(array, _)| array).to_owned();
+        let array_or_job = whole_job(job).to_owned();
         let began = clock::now();
         let scan = spawn::blocking(move || {
             let mut memory = memory.unwrap_or_else(|| {
-                let submission = Submission::read(&whole_job).unwrap_or_default();
+                let submission = Submission::read(&array_or_job).unwrap_or_default();
                 Memory::of(&source.root, &submission.rule_files)
             });
             let Task { state, common, .. } = tasks.first().unwrap_or(&stored);

@@ -20,11 +20,11 @@ use super::progress::{Notice, Progress, when_ready};
 use super::project::Project;
 use super::project::upload::Upload;
 use super::start_files::{Others, Wish};
-use crate::api::client::Client;
+use crate::api::client::{Client, FOUND_WITHIN};
 use crate::api::{
     ExpectedEnd, JobView, NodeStatus, NodeView, Results, Submit, SubmitAfter, messages,
 };
-use crate::clock;
+use crate::clock::{self, Wait};
 use crate::model::files::Manifest;
 use crate::model::id::JobId;
 use crate::model::order::Order as _;
@@ -413,14 +413,27 @@ async fn fitting_nodes(submit: &Submit, upload: Upload<'_>) -> Result<Vec<String
     let mut question = submit.clone();
     question.details.pipeline = Some(Box::default());
     question.details.requirements.add_shared_path();
+    let until = clock::now() + FOUND_WITHIN;
+    let mut wait = Wait::short("a node for shared paths");
     loop {
         let explain = async || client.explain(&question).await;
         let explained = when_ready(Notice::new(progress, quiet), explain).await?;
         let nodes = explained.command_line.details.pipeline.unwrap_or_default().nodes;
-        if !nodes.is_empty() || !client.waits_for_nodes().await? {
+        if !nodes.is_empty() || clock::now() >= until || !may_get_node(client).await? {
             return Ok(nodes);
         }
+        wait.pause().await;
     }
+}
+
+/// Whether a node may serve in a moment. This machine may not have heard yet that a node is back.
+async fn may_get_node(client: &Client) -> Result<bool, Error> {
+    let may_return = |node: &NodeView| {
+        let is_out =
+            matches!(node.state, NodeStatus::Down | NodeStatus::Draining | NodeStatus::Left);
+        is_out && node.always_on != Some(false)
+    };
+    Ok(client.waits_for_nodes().await? || client.nodes().await?.iter().any(may_return))
 }
 
 fn expelled(shared: &SharedPath) -> String {

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use crate::api::Code;
 use crate::api::client::ClientError;
-use crate::clock;
+use crate::clock::{self, TRY_AGAIN};
 use crate::content::rate_and_rest;
 use crate::model::time::{Duration, Instant};
 
@@ -17,9 +17,6 @@ const SILENT_FOR: Duration = Duration::from_secs(1);
 
 /// The longest time between two lines about a transfer.
 const TOLD_EVERY: Duration = Duration::from_secs(30);
-
-/// Time between two attempts while something is starting.
-pub(crate) const TRY_AGAIN: Duration = Duration::from_millis(100);
 
 /// How long a question waits if its command can do without an answer, and if it cannot.
 const OPTIONAL_WITHIN: Duration = Duration::from_secs(30);

@@ -174,16 +174,14 @@ impl Sender<'_> {
     }
 
     async fn require(&self, who_needs: &str, needs: Needs) -> Result<(), Error> {
-        let (release, is_involved): (_, fn(&NodeView) -> bool) = match needs {
+        let (release, old) = match needs {
             Needs::Nothing => return Ok(()),
-            Needs::OwnDaemon(release) => (release, |node| node.me),
-            Needs::AllNodes(release) => (release, NodeView::may_meet_jobs),
+            Needs::OwnDaemon(release) => {
+                (release, self.client.older_among(release, |node| node.me).await?)
+            }
+            Needs::AllNodes(release) => (release, self.client.older_than(release).await?),
         };
-        let nodes = self.client.until_answered(async |client| client.nodes().await).await?;
-        let mut involved = nodes.into_iter().filter(is_involved);
-        let Some(node) = involved.find(|node| Release::of(&node.version) < release) else {
-            return Ok(());
-        };
+        let Some(node) = old else { return Ok(()) };
 
         let told = format!("{who_needs} gpuvine {release}, but {} has {}", node.name, node.version);
         Err(Code::OldDaemon.error(printable(&told)).hint("run `gpuvine upgrade`").into())

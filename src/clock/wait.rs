@@ -5,6 +5,9 @@ use tokio::time::sleep;
 use crate::clock;
 use crate::model::time::{Duration, Instant};
 
+/// Time between two attempts while something is starting or ending.
+pub(crate) const TRY_AGAIN: Duration = Duration::from_millis(100);
+
 /// A shorter wait is not logged.
 const LOGGED_AFTER: Duration = Duration::from_secs(1);
 
@@ -26,7 +29,7 @@ impl Wait {
 
     /// The same with the pause for something that is starting or ending at this moment.
     pub(crate) fn short(what: &'static str) -> Self {
-        Self::new(what, Duration::from_millis(100))
+        Self::new(what, TRY_AGAIN)
     }
 
     /// Waits until it is time to look again.

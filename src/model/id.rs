@@ -127,6 +127,12 @@ pub fn split_element(text: &str) -> Option<(&str, u32)> {
     Some((array, index.parse().ok()?))
 }
 
+/// The text for the array of an element. The text for any other job stays as it is.
+#[cfg(feature = "daemon")]
+pub(crate) fn whole_job(text: &str) -> &str {
+    split_element(text).map_or(text, |(array, _)| array)
+}
+
 /// Crockford's base 32 in lower case. It has no i, l, o or u, so ids can be read aloud.
 const JOB_ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
 

@@ -12,7 +12,7 @@ use super::limits;
 use super::scope::{Left, Reason};
 use crate::api::messages;
 use crate::model::files::{Entry, Manifest, ancestors, is_in_or_at, split};
-use crate::model::id::split_element;
+use crate::model::id::whole_job;
 use crate::model::outside::{below_outside, name_in_place};
 use crate::model::results::{NEW_BYTES_MAX, NEW_FILES_MAX};
 use crate::model::text::printable_bytes;
@@ -94,7 +94,7 @@ impl Account {
 
     /// Names the changes of a job that its scope has held back, and says how to get its files.
     pub(crate) fn kept_line(&self, job: &str) -> Option<String> {
-        let whole = split_element(job).map_or(job, |(whole, _)| whole);
+        let whole = whole_job(job);
         let kept = self.kept_names();
         let kept = kept.map(|kept| {
             format!("left on the node: {kept}; to get the files: gpuvine pull {whole}")

@@ -25,7 +25,7 @@ use crate::content::{Destination, Guard, Selection};
 use crate::fs::lane::Lane;
 use crate::model::compat::features::Release;
 use crate::model::compat::sentences::Sentence;
-use crate::model::id::split_element;
+use crate::model::id::{split_element, whole_job};
 use crate::model::results::{Results, Wanted};
 use crate::model::shell_command::ShellCommand;
 use crate::model::text::printable;
@@ -149,7 +149,7 @@ impl Download {
         if !self.job.id.is_empty() {
             return Arc::clone(&self.job);
         }
-        let id = split_element(&origin.id).map_or(origin.id.as_str(), |(whole, _)| whole);
+        let id = whole_job(&origin.id);
         Arc::new(IndexedJob { id: id.into(), ..IndexedJob::clone(&self.job) })
     }
 

@@ -16,15 +16,16 @@ use super::download::nodes_of;
 use super::index::{IndexedJob, ResultIndex};
 use super::indexes::index_of;
 use super::lending::Lending;
-use super::plan::{Action, plan};
+use super::plan::{Action, Place, plan};
 use super::scope::Scope;
 use crate::api::client::Client;
 use crate::api::{Code, JobStatus, JobView, Results, Submit};
 use crate::client::Error;
-use crate::client::progress::{Notice, Progress, Question, TRY_AGAIN};
+use crate::client::progress::{Notice, Progress, Question};
 use crate::client::project::upload::Sent;
 use crate::client::start_files::StartFiles;
 use crate::clock;
+use crate::clock::TRY_AGAIN;
 use crate::content::Selection;
 use crate::model::compat::features::Release;
 use crate::model::pipeline::Lent;
@@ -245,6 +246,11 @@ impl Search<'_> {
             Action::DownloadFirst => return self.download_first(watched).await,
             Action::StartWithout { is_final: false, .. }
                 if self.start.inherits_all_files_of(id) => {}
+            Action::StartWithout { .. }
+                if watched.facts.place == Place::Elements && watched.indexed.has_arrived =>
+            {
+                Box::pin(self.tell_kept(&watched.indexed)).await;
+            }
             Action::StartWithout { why, is_final } => {
                 self.progress
                     .message(&format!("the job starts without the results of job {id}: {why}"));

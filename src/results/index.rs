@@ -24,7 +24,7 @@ use crate::clock;
 use crate::fs::stamp::{FileTime, Stamp};
 use crate::model::cbor;
 use crate::model::files::{FileHash, hash_file, is_in_or_at};
-use crate::model::id::{JobId, split_element};
+use crate::model::id::{JobId, whole_job};
 use crate::model::order::Order as _;
 use crate::model::results::Results;
 use crate::model::time::WallTime;
@@ -348,7 +348,7 @@ impl Record {
 
 impl Known {
     fn job(&self, id: &str) -> Option<&IndexedJob> {
-        Some(&self.jobs.get(whole(id))?.1)
+        Some(&self.jobs.get(whole_job(id))?.1)
     }
 
     fn is_long(&self) -> bool {
@@ -358,7 +358,7 @@ impl Known {
 
     /// How the job of a common version is related to another job or element.
     fn writer(&self, common: &Common, job: &IndexedJob) -> Writer {
-        let id = whole(&common.job);
+        let id = whole_job(&common.job);
         let writer = self.job(id);
         let has_ended = |writer: &IndexedJob| {
             (writer.has_arrived || writer.is_given_up) && writer.arrived <= job.submitted
@@ -435,14 +435,10 @@ impl Known {
 
 /// The name of the link from a job to its index. `None` if the text is no id.
 pub(super) fn link_name(job: &str) -> Option<String> {
-    Some(format!("job-{}", whole(job).parse::<JobId>().ok()?))
+    Some(format!("job-{}", whole_job(job).parse::<JobId>().ok()?))
 }
 
 /// The id of a job, or of the array of an element.
-fn whole(id: &str) -> &str {
-    split_element(id).map_or(id, |(whole, _)| whole)
-}
-
 /// The last `count` values, in the order of their records.
 fn latest<K, V>(all: &BTreeMap<K, (usize, V)>, count: usize) -> impl Iterator<Item = (&K, &V)> {
     let mut ordered: Vec<_> = all.iter().collect();

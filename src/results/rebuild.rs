@@ -57,4 +57,8 @@ impl Directory for Unknown {
     fn is_cut(&self, _: &Entry) -> bool {
         false
     }
+
+    fn is_renamed(&self, _: &Entry) -> bool {
+        false
+    }
 }

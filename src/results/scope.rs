@@ -74,6 +74,8 @@ pub(crate) trait Directory {
     fn has_same(&self, entry: &Entry) -> bool;
     /// Whether the job seems to have ended while it was writing this new file.
     fn is_cut(&self, entry: &Entry) -> bool;
+    /// Whether this is a downloaded program that the job has only given another name.
+    fn is_renamed(&self, entry: &Entry) -> bool;
 }
 
 /// The entries that are not downloaded. Those without a reason are not worth naming: they are here
@@ -172,7 +174,8 @@ impl<'a> Sorter<'a> {
         let is_program = match kind {
             // On some file systems, all files that a job has got are executable.
             Kind::File { executable, .. } => {
-                *executable && (self.scope == Scope::Plain || !is_data(path))
+                let is_new = || !is_data(path) && !self.directory.is_renamed(entry);
+                *executable && (self.scope == Scope::Plain || is_new())
             }
             Kind::Link(to) => resolve(split(path).0, to)
                 .is_none_or(|target| reason_of_name(self.scope, &target).is_some()),

@@ -19,7 +19,7 @@ use crate::api::{DeliveryState, JobView};
 use crate::client::history::Submission;
 use crate::client::progress::Progress;
 use crate::client::task_files::TaskFiles;
-use crate::model::id::split_element;
+use crate::model::id::whole_job;
 use crate::model::time::Duration;
 use crate::runtime::WrittenFiles;
 
@@ -94,7 +94,7 @@ async fn describe(
         _ => {}
     }
     let items = items_of(client, &job).await;
-    let whole = whole_id(&job);
+    let whole = whole_job(&job.id);
     if job.details.brings_results
         && items.iter().any(|(_, item)| item.kind == DiskKind::Undelivered)
     {
@@ -108,18 +108,14 @@ async fn describe(
 /// What an ended job has written beside its `--out` paths, as seen from the folder of its command.
 /// Empty if its nodes do not answer soon.
 pub(super) async fn unnamed_paths(client: &Client, job: &JobView) -> Vec<ByteBuf> {
-    let ask = async { written_in(client, whole_id(job), &items_of(client, job).await).await.paths };
+    let ask =
+        async { written_in(client, whole_job(&job.id), &items_of(client, job).await).await.paths };
     timeout(NAMED_WITHIN, Box::pin(ask)).await.unwrap_or_default()
-}
-
-/// `pull` and `--out` apply to a whole array.
-fn whole_id(job: &JobView) -> &str {
-    split_element(&job.id).map_or(job.id.as_str(), |(whole, _)| whole)
 }
 
 async fn items_of(client: &Client, job: &JobView) -> Vec<(String, DiskItem)> {
     let only_node = if job.gang.is_none() { job.node.as_deref() } else { None };
-    client.items_of(whole_id(job), only_node).await
+    client.items_of(whole_job(&job.id), only_node).await
 }
 
 async fn written_in<'a>(

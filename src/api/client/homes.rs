@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::{Client, ClientError};
 use crate::api::{ApiError, Code, JobView, NodeView, messages};
 use crate::clock::Wait;
-use crate::model::id::{JobId, split_element};
+use crate::model::id::{JobId, split_element, whole_job};
 use crate::model::order::Order as _;
 use crate::model::time::Duration;
 
@@ -338,7 +338,7 @@ impl Client {
     /// Whether this home has refused a text because it begins the ids of several jobs, and is the
     /// name of none. Another home may then have a job with that name.
     async fn has_only_ids_like(&self, text: &str, error: &ApiError) -> bool {
-        let name = split_element(text).map_or(text, |(array, _)| array);
+        let name = whole_job(text);
         let is_named = |job: &JobView| job.name == name || job.runs_script(name);
         error.is(Code::AmbiguousJob)
             && self.own_jobs().await.is_ok_and(|jobs| !jobs.iter().any(is_named))

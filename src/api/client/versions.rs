@@ -70,8 +70,17 @@ impl Client {
         &self,
         release: Release,
     ) -> Result<Option<NodeView>, ClientError> {
+        self.older_among(release, NodeView::may_meet_jobs).await
+    }
+
+    /// One of the involved nodes that has an earlier release.
+    pub(crate) async fn older_among(
+        &self,
+        release: Release,
+        is_involved: fn(&NodeView) -> bool,
+    ) -> Result<Option<NodeView>, ClientError> {
         let nodes = self.until_answered(async |client| client.nodes().await).await?;
-        let mut involved = nodes.into_iter().filter(NodeView::may_meet_jobs);
+        let mut involved = nodes.into_iter().filter(is_involved);
         Ok(involved.find(|node| Release::of(&node.version) < release))
     }
 }

@@ -19,8 +19,7 @@ use crate::best_effort;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Printer;
 use crate::client::StateFolder;
-use crate::client::progress::TRY_AGAIN;
-use crate::clock::Wait;
+use crate::clock::{TRY_AGAIN, Wait};
 use crate::model::time::Duration;
 
 /// How long a process may take to close its ports.

@@ -20,7 +20,7 @@ use crate::client::comparison::{Comparison, Ranking};
 use crate::client::elements::{self, Elements, Group};
 use crate::client::failure::Diagnosis;
 use crate::client::user;
-use crate::model::id::split_element;
+use crate::model::id::whole_job;
 use crate::results::indexes::account_of;
 
 /// The rows of one page of the table of elements.
@@ -78,7 +78,7 @@ async fn commit(
 }
 
 async fn commit_of(job: &str, client: &Client) -> Result<Option<String>, Refusal> {
-    let whole = split_element(job).map_or(job, |(array, _)| array);
+    let whole = whole_job(job);
     let (home, job) = client.find(whole).await?;
     let Some(revision) = show::revision_of(&job.id, &home, client).await else { return Ok(None) };
     let is_clean = revision.diff.is_empty() && revision.untracked.is_empty();

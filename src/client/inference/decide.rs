@@ -143,7 +143,8 @@ fn decide_results(case: Case<'_>, decision: &mut Decision) {
 
     // A script that expects each job to start afresh must not resume from the job before it.
     if !is_allowed {
-        let here = facts.unasked.files.iter();
+        let here =
+            facts.unasked.files.iter().filter(|(path, _)| !facts.recent.inherited.contains(*path));
         let here = here.map(|(path, bytes)| (String::from_utf8_lossy(path).into(), Some(*bytes)));
         let kept = facts.recent.too_large.iter().map(|kept| (kept.name(), Some(kept.bytes)));
         let coming =

@@ -67,13 +67,14 @@ impl Sender<'_> {
         let mut named = Box::pin(self.read_options(&mut job, &mut task)).await?;
         named.infers_results = is_inferred;
 
-        if let Some(project) = &named.project {
-            start_index(&project.root);
+        let mut recent = Recent::default();
+        if let Some(Project { root, .. }) = &named.project {
+            start_index(root);
+            recent = Box::pin(Recent::after(&job.options.after, root, self.client)).await;
+            if named.results.is_none() {
+                Box::pin(recent.add_kept(root, self.client)).await;
+            }
         }
-        let recent = match named.project.as_ref().filter(|_| named.results.is_none()) {
-            Some(project) => Box::pin(Recent::find(&project.root, self.client)).await,
-            None => Recent::default(),
-        };
         let index_version =
             named.project.as_ref().and_then(|project| index_of(&project.root).version());
         let (mut scan, mut decision) =

@@ -139,8 +139,13 @@ impl Destination {
         self.remove_each(&files, manifest);
     }
 
-    pub(crate) fn is_own(&self, here: &[u8]) -> bool {
+    pub(super) fn is_own(&self, here: &[u8]) -> bool {
         self.state.lock().own.contains_key(here)
+    }
+
+    /// What the job has written at this path here.
+    pub(crate) fn own_kind(&self, here: &[u8]) -> Option<Kind> {
+        self.state.lock().own.get(here).map(|own| own.kind.clone())
     }
 
     /// Some of the files that the job has written here.

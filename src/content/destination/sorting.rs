@@ -10,7 +10,7 @@ use super::Destination;
 use crate::content::checkpoint::{is_state, letters};
 use crate::fs::kinds::extension;
 use crate::fs::stamp::is_folder;
-use crate::model::files::{Entry, Kind, Manifest, ancestors, split};
+use crate::model::files::{Entry, FileHash, Kind, Manifest, ancestors, split};
 use crate::model::results::{NEW_BYTES_MAX, NEW_FILES_MAX};
 use crate::results::limits;
 use crate::results::scope::{Budget, Directory, Here, Reason, Scope};
@@ -21,6 +21,8 @@ struct Survey<'a> {
     removed: BTreeSet<&'a [u8]>,
     /// The size of the largest model in each series, such as `step-1/model` and `step-2/model`.
     largest: BTreeMap<Vec<u8>, u64>,
+    /// The contents of the downloaded programs that the job has deleted.
+    removed_programs: BTreeSet<FileHash>,
 }
 
 /// All methods block.
@@ -46,13 +48,22 @@ impl Destination {
             files: limits::files(NEW_FILES_MAX).saturating_sub(spent.files),
         };
         let removed = results.removed.iter().map(|path| path.as_slice()).collect();
-        let left =
-            self.scope().sort(results, &Survey { destination: &self, removed, largest }, budget);
+        let agreed_removals = results.removed.iter().filter(|_| self.scope() == Scope::Agreed);
+        let removed_programs =
+            agreed_removals.filter_map(|path| self.downloaded_program(path)).collect();
+        let survey = Survey { destination: &self, removed, largest, removed_programs };
+        let left = self.scope().sort(results, &survey, budget);
 
         for (path, reason) in &left {
             tracing::debug!(path = ?String::from_utf8_lossy(path), ?reason, "left on its node");
         }
         Self { left_on_node: Arc::new(left), ..self }
+    }
+
+    /// The content of an executable file that is as a download has left it.
+    fn downloaded_program(&self, path: &[u8]) -> Option<FileHash> {
+        let found = self.look(path).filter(is_executable)?;
+        self.is_unedited_download(path, &found).then(|| self.content(path, &found))?
     }
 
     pub(super) fn admits(&self, entry: &Entry) -> bool {
@@ -120,6 +131,10 @@ impl Directory for Survey<'_> {
         let Some(interrupted) = self.destination.interrupted else { return false };
         let largest = self.largest.get(&letters(&entry.path));
         largest.is_some_and(|largest| interrupted.has_cut(entry, *largest))
+    }
+
+    fn is_renamed(&self, entry: &Entry) -> bool {
+        entry.kind.content().is_some_and(|(content, _)| self.removed_programs.contains(&content))
     }
 }
 

@@ -24,7 +24,7 @@ use crate::daemon::views;
 use crate::daemon::watch::history::{NodeQuery, NodeUsage};
 use crate::daemon::watch::members_api::{self, MemberError};
 use crate::model::id::NodeId;
-use crate::model::id::{JobId, split_element};
+use crate::model::id::{JobId, whole_job};
 use crate::model::order::Order as _;
 use crate::model::time::{Duration, WallTime};
 
@@ -81,7 +81,7 @@ impl Api {
         scope: Scope<'_>,
     ) -> Result<(NodeQuery, Vec<Asked>), ApiError> {
         let parse = |text: &str| {
-            let id = split_element(text).map_or(text, |(array, _)| array).parse::<JobId>();
+            let id = whole_job(text).parse::<JobId>();
             id.map_err(|_| bad("job", text, "use the whole id of a job"))
         };
         let id = scope.job.map(parse).transpose()?;

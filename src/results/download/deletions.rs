@@ -50,9 +50,15 @@ pub(super) fn deletions(
         left.iter().filter(|(path, reason)| reason.is_some() && !is_here(path)).collect();
     if !kept.is_empty() {
         let is_rotated = destination.is_rotated();
-        // No job moves a file that it has written into source code.
+        // A job may rename its result to a name of source code, but it packs none into such a file.
         let keeps_only_code = kept.iter().all(|(path, _)| is_code(path));
-        let is_dropped = |path: &[u8]| destination.is_own(path) && !is_code(path);
+        let kept_files = kept.iter().filter_map(|(path, _)| latest.find(path));
+        let kept_contents: BTreeSet<_> =
+            kept_files.filter_map(|file| file.kind.content()).collect();
+        let is_dropped = |path: &[u8]| {
+            let own = destination.own_kind(path).filter(|_| !is_code(path));
+            own.is_some_and(|own| own.content().is_none_or(|it| !kept_contents.contains(&it)))
+        };
         deleted.retain(|path| is_rotated(path) || keeps_only_code && is_dropped(path));
     }
     deleted.extend(destination.unfinished_programs());

@@ -58,6 +58,19 @@ impl Search<'_> {
         self.tell(job, &self.lacking_of(job, &self.index).await);
     }
 
+    /// Names the kept files of a job whose nodes cannot pass them on.
+    pub(super) async fn tell_kept(&self, job: &IndexedJob) {
+        let mut paths: Paths = self.kept_of(job).iter().map(|kept| kept.path.to_vec()).collect();
+        // An empty path stands for files that only the nodes can name.
+        if paths.remove(&Vec::new()) {
+            let Some(mut written) = self.written_by(job).await else {
+                return self.tell_left_on_node(&job.id);
+            };
+            paths.append(&mut written);
+        }
+        self.tell(job, &paths);
+    }
+
     pub(super) fn tell_left_on_node(&self, job: &str) {
         self.progress.message(&format!(
             "the job starts without the files that job {job} has left on its node; to get them: \
@@ -82,17 +95,26 @@ impl Search<'_> {
         if self.selection.literals().all(is_result) {
             return paths;
         }
-        let Ok(Some(ended)) = self.ended(&job.id).await else { return paths };
+        paths.extend(self.written_by(job).await.into_iter().flatten());
+        paths
+    }
+
+    /// What a job has written beside its `--out` paths, and the new job may look for. `None` if its
+    /// nodes name no file.
+    async fn written_by(&self, job: &IndexedJob) -> Option<Paths> {
+        let ended = self.ended(&job.id).await.ok()??;
         let start = folder_of_command(&ended, job);
-        for written in unnamed_paths(self.client, &ended).await {
-            let Some(path) = resolve(start.as_os_str().as_bytes(), &written) else { continue };
+        let unnamed = unnamed_paths(self.client, &ended).await;
+        let mut paths = Paths::new();
+        for written in &unnamed {
+            let Some(path) = resolve(start.as_os_str().as_bytes(), written) else { continue };
             if is_from_outside(&path) {
                 paths.extend(self.outside_folder(&path));
             } else if self.selection.reaches(&path) {
                 paths.insert(path);
             }
         }
-        paths
+        (!unnamed.is_empty()).then_some(paths)
     }
 
     /// The folder in which a node keeps a path from outside of the project, if the new job may look

@@ -6,9 +6,11 @@ use std::path::Path;
 
 use tokio::time::timeout;
 
+use crate::api::SubmitAfter;
 use crate::api::client::Client;
-use crate::client::progress::TRY_AGAIN;
-use crate::clock::Wait;
+use crate::clock::{TRY_AGAIN, Wait};
+use crate::model::id::whole_job;
+use crate::model::pipeline::STAGES_MAX;
 use crate::results::account::Kept;
 use crate::results::arrival::Arrival;
 use crate::results::index::{IndexedJob, ResultIndex};
@@ -29,13 +31,38 @@ pub(crate) struct Recent {
     pub(crate) unarrived: BTreeSet<String>,
     /// The same, with the jobs that have an `--out`.
     pub(crate) ended: BTreeSet<String>,
+    /// The downloads that the new job gets anyway, because it waits for their jobs.
+    pub(crate) inherited: BTreeSet<Vec<u8>>,
+    /// Those jobs.
+    awaited: BTreeSet<String>,
 }
 
 impl Recent {
-    /// Gives the downloads of ended jobs a moment to finish.
-    pub(crate) async fn find(root: &Path, client: &Client) -> Self {
-        let index = index_of(root);
+    /// For a job with this `--after`. The submission reports a job that cannot be found.
+    pub(crate) async fn after(after: &[SubmitAfter], root: &Path, client: &Client) -> Self {
         let mut recent = Self::default();
+        let mut open = Vec::new();
+        for SubmitAfter { job, .. } in after {
+            open.extend(client.find(job).await.map(|(_, job)| job));
+        }
+        while let Some(job) = open.pop().filter(|_| recent.awaited.len() < STAGES_MAX) {
+            if recent.awaited.insert(job.id) {
+                for before in job.details.pipeline.iter().flat_map(|pipeline| &pipeline.after) {
+                    open.extend(client.job(before).await);
+                }
+            }
+        }
+        if !recent.awaited.is_empty() {
+            let mut unasked = index_of(root).unasked();
+            unasked.retain(|(_, common)| recent.awaited.contains(whole_job(&common.job)));
+            recent.inherited = unasked.into_iter().map(|(path, _)| path.into_vec()).collect();
+        }
+        recent
+    }
+
+    /// Adds the files on nodes. Gives the downloads of ended jobs a moment to finish.
+    pub(crate) async fn add_kept(&mut self, root: &Path, client: &Client) {
+        let index = index_of(root);
         for job in latest(&index).iter().filter(|job| !job.has_arrived) {
             let is_plain = job.scope() == Scope::Plain;
             let mut is_unarrived = false;
@@ -43,27 +70,28 @@ impl Recent {
                 let mut wait = Wait::new("the results of a recent job", TRY_AGAIN / 10);
                 while let Some(arrival) = arrival_of_ended(&job.id, &index, client).await {
                     is_unarrived = arrival != Arrival::Ended;
-                    if arrival != Arrival::Coming || !is_plain || !recent.unarrived.is_empty() {
+                    if arrival != Arrival::Coming || !is_plain || !self.unarrived.is_empty() {
                         break;
                     }
                     wait.pause().await;
                 }
             };
             let _ = timeout(FINISHED_WITHIN, wait).await;
-            recent.ended.extend(is_unarrived.then(|| job.id.clone()));
-            recent.unarrived.extend((is_unarrived && is_plain).then(|| job.id.clone()));
+            self.ended.extend(is_unarrived.then(|| job.id.clone()));
+            if is_unarrived && is_plain && !self.awaited.contains(&job.id) {
+                self.unarrived.insert(job.id.clone());
+            }
         }
 
         for (position, job) in latest(&index).into_iter().enumerate() {
             for kept in job.account.kept {
                 match kept.reason {
-                    Reason::TooMuch => recent.too_large.push(kept),
-                    Reason::Yours if position == 0 && !job.is_inferred => recent.changed.push(kept),
+                    Reason::TooMuch if !self.awaited.contains(&job.id) => self.too_large.push(kept),
+                    Reason::Yours if position == 0 && !job.is_inferred => self.changed.push(kept),
                     _ => {}
                 }
             }
         }
-        recent
     }
 }
 

@@ -21,6 +21,10 @@ impl Directory for Project {
     fn is_cut(&self, _: &Entry) -> bool {
         false
     }
+
+    fn is_renamed(&self, _: &Entry) -> bool {
+        false
+    }
 }
 
 fn file(path: &str, size: u64) -> Entry {

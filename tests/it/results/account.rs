@@ -145,3 +145,38 @@ async fn a_limit_that_leaves_out_an_addition_is_named() {
     desk.prints(run, &["runs without ../outs/9: gpuvine adds at most 8 outside paths"]).await;
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn a_result_stays_here_if_the_job_has_renamed_it_to_source_code() {
+    let script = "echo 1 > draft.txt; echo 2 > scratch.txt
+        until [ -e go ]; do sleep 0.1; done; mv draft.txt gen.py; rm scratch.txt";
+    let desk = Desk::new(&[("train.sh", script)]).await;
+    let run = "gpuvine submit -J a --auto sh train.sh
+        until [ -e draft.txt ] && [ -e scratch.txt ]; do sleep 0.1; done
+        gpuvine cp train.sh a:go; gpuvine wait a";
+    desk.prints(run, &["left on the node: gen.py"]).await;
+    assert_eq!(desk.run("ls *.txt").await, "draft.txt\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_downloaded_program_follows_its_renaming_and_a_new_one_stays_on_its_node() {
+    let script = "mv bin/old bin/new; echo other > bin/other; chmod +x bin/other";
+    let desk = Desk::new(&[("make.sh", "mkdir bin; echo 1 > bin/old; chmod +x bin/old")]).await;
+    desk.run(&format!("gpuvine run -q --out bin sh make.sh; echo '{script}' > move.sh")).await;
+    desk.prints("gpuvine run -q --auto sh move.sh", &["left on the node: bin/other"]).await;
+    assert_eq!(desk.run("test -x bin/new; test ! -e bin/other; cat bin/new").await, "1\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn only_results_that_a_job_does_not_inherit_are_named_as_missing() {
+    let desk = Desk::new(&[("write.sh", "echo 1 > $1")]).await;
+    let jobs =
+        "gpuvine run -q -J a sh write.sh a.csv; gpuvine run -q -J b --after a sh write.sh b.csv
+        gpuvine run -q -J c sh write.sh c.csv";
+    desk.run(jobs).await;
+    let run = "gpuvine run --after b sh -c 'cat a.csv b.csv'";
+    desk.prints(run, &["the job runs without c.csv; to add"]).await;
+    desk.mesh.stop().await.unwrap();
+}

@@ -4,7 +4,7 @@ use tokio::time::timeout;
 
 use super::Session;
 use crate::api::JobView;
-use crate::client::progress::TRY_AGAIN;
+use crate::clock::TRY_AGAIN;
 
 impl Session<'_> {
     pub(in crate::cli::run) const fn has_printed_all(&self) -> bool {

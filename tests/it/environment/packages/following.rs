@@ -214,7 +214,7 @@ async fn an_unlisted_package_is_built_only_after_a_question_has_named_it() {
 
     let line = format!("run -G0 -e UV_DEFAULT_INDEX={}/a python main.py", lab.url);
     let shown = in_terminal(&lab.mesh.nodes[0], &root, &line, "\n").await;
-    assert!(shown.contains("extra, own: in .venv") && shown.contains("own==1.0"), "{shown}");
+    assert!(shown.contains("your packages extra and own") && shown.contains("own==1.0"), "{shown}");
     lab.mesh.stop().await.unwrap();
 }
 
