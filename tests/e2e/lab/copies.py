@@ -96,6 +96,10 @@ class Copies:
         self.unsent = []
         # What the job must have after the next transfer.
         self.due = {}
+        # The result that has last arrived for each path, and those that have arrived once more
+        # while the job was changing them.
+        self.downloaded = {}
+        self.overtaken = {}
         # What the laptop had at the last `sync`.
         self.synced = {}
 
@@ -191,6 +195,10 @@ class Copies:
                 self.fault("a user loses an edit", f"{details}: {replaced!r}")
             elif is_removed_copy or self.job.deliver(source, value) or is_current:
                 self.lab.counts["results of sessions arrived"] += 1
+                if not is_removed_copy:
+                    self.downloaded[source] = value
+            elif value and self.downloaded.get(source) == value:
+                self.overtaken[path] = value
             elif self.laptop.has_written(value):
                 self.fault("an edit returns to the laptop", details)
             else:

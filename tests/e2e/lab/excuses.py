@@ -155,6 +155,9 @@ TABLE = {
         ENDING, "a service that was stopped or replaced", after_step("stop", "serve")
     ),
     "client is gone": Excuse(ENDING, "^cancelled", after_step("close", "days")),
+    "nodes without contact": Excuse(
+        ENDING, r"^lost: node \d.* without contact with its home", after_step("days")
+    ),
     "daemon restarted first": Excuse(
         ENDING,
         "^rejected: this node's daemon was restarted before|^lost: .*(?P<power>lost power) while",
@@ -277,6 +280,7 @@ TABLE = {
     "edit in conflict": "An edit need not arrive if the job has written that path.",
     "session was ended": "`cancel --all` or a laptop that was switched off has ended the session.",
     "download is blocked": "The user has put a file where the session has a directory of results.",
+    "job waits for a drained server": "A job with a shared path can start only on that server.",
     "continues under a cap": "A job that has given way continues under a new cap on --time.",
     "unpredictable start": "A preemption, or a node's refusal of a directory, has met --explain.",
 }

@@ -3,6 +3,7 @@
 import signal
 
 import waiting
+from excuses import allow
 from machines import soon
 from plan import SERVERS
 
@@ -57,6 +58,11 @@ def detach(lab, step, job):
             lab.fault("a detached job keeps its command", f"exit code {code}: {job.process.stderr}")
 
 
+def has_bound_job(lab):
+    unended = [job for job in lab.jobs.values() if not job.state]
+    return any(job.shared and not lab.witnesses.events("started", job.name) for job in unended)
+
+
 @command("retire", None, types=("drain", "leave", "undrain"))
 def retire(lab, step):
     """The server leaves as the manual says, and comes back. No job may suffer from that."""
@@ -66,9 +72,10 @@ def retire(lab, step):
     waiting.unblock(lab, lab.jobs.values())
     for job in lab.jobs.values():
         job.disturb("drain")
-    for words in (["drain", "--wait"], ["leave"]):
-        if code := lab.type(server, *words):
-            lab.fault("a server cannot retire", f"{words[0]}: exit code {code}")
-    lab.counts["retired servers"] += 1
-    lab.machines.start_again(server)
+    code = lab.type(server, "drain", "--wait")
+    if not allow(lab, "job waits for a drained server", code == 1 and has_bound_job(lab)):
+        if code := code or lab.type(server, "leave"):
+            lab.fault("a server cannot retire", f"exit code {code}")
+        lab.counts["retired servers"] += 1
+        lab.machines.start_again(server)
     assert lab.type(SERVERS[0], "undrain", server) == 0

@@ -139,7 +139,7 @@ def days(lab, step):
         lab.machines.until_connected(machine)
     for job in lab.jobs.values():
         # Nothing has kept in contact during the skipped time.
-        if job.is_attached or job.step.values("--restart-on"):
+        if job.is_attached or any(map(job.step.values, ("--restart-on", "--nodes"))):
             job.disturb("days")
         job.disturbances["clean"] += 1
     # A node keeps files that no --out has named only for some time.

@@ -13,6 +13,9 @@ def check_paths(session):
         is_taken = copies.laptop.touched(path) or copies.keeps_code_at(path)
         if copies.is_result(path) and not is_taken and found != value:
             session.fault("a result is not at its path", f"{path} is {found!r}, not {value!r}")
+    for path, value in copies.overtaken.items():
+        if copies.laptop.files.get(path) == value:
+            session.fault("an outdated result stays", f"{path} is {value!r}")
 
 
 def check_anywhere(lab, session):
