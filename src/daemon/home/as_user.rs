@@ -33,7 +33,10 @@ impl AsUser {
     /// The command of `cli/run/deliver.rs` for a job.
     pub(super) fn command(&self, job: JobId) -> Command {
         let mut program = Command::new(&self.program);
-        program.arg("--dir").arg(&self.paths.dir).arg("--socket").arg(&self.paths.socket);
+        // The command has another working directory than the daemon.
+        let socket = &self.paths.socket;
+        let socket = std::path::absolute(socket).unwrap_or_else(|_| socket.clone());
+        program.arg("--dir").arg(&self.paths.dir).arg("--socket").arg(socket);
         program.arg(DELIVER).arg(job.to_string()).env_clear().current_dir("/");
         program.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         program

@@ -180,3 +180,14 @@ async fn only_results_that_a_job_does_not_inherit_are_named_as_missing() {
     desk.prints(run, &["the job runs without c.csv; to add"]).await;
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn a_daemon_whose_directory_is_relative_downloads_results() {
+    let desk = Desk::new(&[]).await;
+    let script = "cd ..; unset GPUVINE_SOCKET; export GPUVINE_DIR=$PWD/own; gpuvine init
+        gpuvine --dir own up --no-mdns --listen /ip4/127.0.0.1/tcp/0 --gpus sim:1xT4-16G >log 2>&1 &
+        trap 'gpuvine leave; wait' EXIT; until gpuvine status; do sleep 0.1; done
+        cd project; submit -J a --out model touch model; gpuvine wait a; test -e model";
+    desk.run(script).await;
+    desk.mesh.stop().await.unwrap();
+}
