@@ -16,6 +16,7 @@ use crate::api::{Code, JobView, NodeStatus, NodeView, messages};
 use crate::client::job::JobOptions;
 use crate::client::progress::Notice;
 use crate::client::service_data::left_data;
+use crate::client::user;
 use crate::clock::Wait;
 use crate::model::results::DeliveryState;
 use crate::model::shell_command::ShellCommand;
@@ -264,14 +265,15 @@ async fn stop(name: &str, client: &Client, printer: &Printer) -> Result<Exit, Fa
     let others = messages::list(versions.iter().map(ServiceView::full_name));
     versions.retain(|version| version.own || name.contains('/'));
     let mut jobs: Vec<_> = versions.into_iter().map(|version| version.job).collect();
-    // A version is in no list while its home changes.
+    // A version is in no list while it is new, or while its home changes.
     let is_meant = |job: &JobView| {
         let service = job.details.service.as_ref();
         service.is_some_and(|service| service.spec.name == name) && !job.state.is_ended()
     };
-    if jobs.is_empty() {
-        jobs.extend(client.job(name).await.ok().filter(is_meant).map(|job| job.id));
-    }
+    let mut unlisted = client.own_jobs().await?;
+    let owner = user::owner(client).await?;
+    unlisted.retain(|job| is_meant(job) && job.owner == owner && !jobs.contains(&job.id));
+    jobs.extend(unlisted.into_iter().map(|job| job.id));
     if jobs.is_empty() {
         let hint = if others.is_empty() {
             "see `gpuvine services`".into()
