@@ -123,9 +123,9 @@ def results_were_given_up(claim):
 
 
 def is_out_of_reach(claim, earlier):
-    """A node may also remove the results that have arrived on another machine of the user."""
+    """A node may also remove the results that have arrived on another machine, or in a backup."""
     is_cleaned = earlier.disturbances["clean"] or any_job_has_flooded(claim)
-    is_elsewhere = is_cleaned and earlier.machine != claim.job.machine
+    is_elsewhere = is_cleaned and (earlier.machine != claim.job.machine or earlier.has_backup)
     return is_elsewhere or earlier.is_given_up or has_flooded(claim.lab, earlier)
 
 

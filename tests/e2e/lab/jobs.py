@@ -37,6 +37,7 @@ class Job:
     has_no_window: bool = False
     # Whether `pull` has brought its files into a project.
     is_pulled: bool = False
+    has_backup: bool = False
     # How gpuvine says that it has ended.
     state: str = ""
     reason: str = ""

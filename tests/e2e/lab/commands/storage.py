@@ -17,6 +17,7 @@ def pull(lab, step, job):
     before, now = files.all_items(project, files.FOLDERS), lab.witnesses.now()
     lab.type_about(job, step.machine, "pull", job.handle, *step.options)
     job.is_pulled |= not step.values("--to")
+    job.has_backup |= bool(step.values("--to"))
     after, local = files.all_items(project, files.FOLDERS), files.all_items(reference.folder)
 
     for item, value in after.items():
