@@ -73,6 +73,11 @@ impl Needs {
         self.lists.lock().values().any(|list| list.ids.contains(&id))
     }
 
+    /// Whether the list of this home names anything.
+    pub(crate) fn has_any_of(&self, home: NodeId) -> bool {
+        self.lists.lock().get(&home).is_some_and(|list| !list.ids.is_empty())
+    }
+
     pub(crate) fn note_copying(&self) {
         *self.is_copied_until.lock() = clock::now() + COPYING_HOLDS_FOR;
     }

@@ -51,6 +51,23 @@ async fn the_results_arrive_after_an_empty_battery() {
 }
 
 #[deadline::test]
+async fn a_job_that_has_ended_with_its_daemon_needs_no_files() {
+    let mut site = Site::of_one_server(&[]).await;
+    site.run("gpuvine submit -q -J a --no-auto touch model; gpuvine wait a").await;
+    site.run(OCCUPY).await;
+    let mut run = site.start("--after a sh train.sh");
+    let is_needed = r#"gpuvine disk --json | grep -q '"is_needed": *true'"#;
+    site.run(&format!("until {is_needed}; do sleep 0.1; done")).await;
+
+    site.node("laptop").kill().await.unwrap();
+    run.kill().await.unwrap();
+    site.node("laptop").start(None).await.unwrap();
+
+    let is_free = r#"gpuvine disk --json | grep -q '"is_needed": *false'"#;
+    site.run(&format!("gpuvine cancel train || :; until {is_free}; do sleep 0.1; done")).await;
+}
+
+#[deadline::test]
 #[ignore = "slow"]
 async fn another_machine_reads_and_cancels_the_job_of_a_closed_laptop() {
     let mut site = Site::of_one_server(&[]).await;
