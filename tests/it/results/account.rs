@@ -191,3 +191,13 @@ async fn a_daemon_whose_directory_is_relative_downloads_results() {
     desk.run(script).await;
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn an_ignored_file_from_just_before_a_job_is_no_result_of_that_job() {
+    let desk = Desk::new(&[(".gpuvineignore", "work/\n")]).await;
+    let first = "mkdir work; echo 1 > work/private
+        submit -J a --out-shared work touch work/model; gpuvine wait a";
+    desk.run(first).await;
+    assert_eq!(desk.run("gpuvine run -q --after a ls work 2>/dev/null").await, "model\n");
+    desk.mesh.stop().await.unwrap();
+}

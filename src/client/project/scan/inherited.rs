@@ -162,12 +162,17 @@ impl Inherited {
             return delivered.contains(&found.path);
         }
 
-        let secs = match &found.what {
-            What::File { stamp, .. } => Some(stamp.changed_at().0),
-            What::Folder | What::Link(_) => found.modified.map(|nanos| nanos / 1_000_000_000),
+        let (secs, nanos) = match (&found.what, found.modified) {
+            (What::File { stamp, .. }, _) => stamp.changed_at(),
+            (_, Some(nanos)) => (nanos / 1_000_000_000, 0),
+            (_, None) => return false,
         };
-        // The times of files are coarser than the clock.
-        secs.is_some_and(|secs| secs + 1 >= self.since.secs().cast_signed())
+        // Some file systems keep only whole seconds. The time of a folder or a link is from the
+        // clock of its node.
+        if nanos == 0 {
+            return secs + 1 >= self.since.secs().cast_signed();
+        }
+        secs * 1_000 + nanos / 1_000_000 >= self.since.0.cast_signed()
     }
 }
 
