@@ -221,7 +221,8 @@ def shared_paths_of_moving_job(claim):
 
 
 def databases_of_spread_job(claim):
-    return claim.places & claim.job.may_share if claim.job.step.values("--nodes") else set()
+    shared = claim.places & claim.job.may_share | places_shared_earlier(claim)
+    return shared if claim.job.step.values("--nodes") else set()
 
 
 def restarts_without_results(claim):
