@@ -74,7 +74,8 @@ async fn own_daemon(paths: &Paths) -> Result<Option<Daemon>, Failure> {
     else {
         if store::is_in_use(&paths.dir) {
             let told = format!("a daemon uses {}, but does not answer", paths.dir.display());
-            return Err(Code::Failed.error(told).hint("name its socket with --socket").into());
+            let hint = "stop that daemon first: gpuvine --socket PATH leave";
+            return Err(Code::Failed.error(told).hint(hint).into());
         }
         return Ok(None);
     };

@@ -428,12 +428,13 @@ async fn fitting_nodes(submit: &Submit, upload: Upload<'_>) -> Result<Vec<String
 
 /// Whether a node may serve in a moment. This machine may not have heard yet that a node is back.
 async fn may_get_node(client: &Client) -> Result<bool, Error> {
-    let may_return = |node: &NodeView| {
-        let is_out =
-            matches!(node.state, NodeStatus::Down | NodeStatus::Draining | NodeStatus::Left);
-        is_out && node.always_on != Some(false)
-    };
-    Ok(client.waits_for_nodes().await? || client.nodes().await?.iter().any(may_return))
+    Ok(client.waits_for_nodes().await?
+        || client.nodes().await?.iter().any(is_server_out_of_service))
+}
+
+fn is_server_out_of_service(node: &NodeView) -> bool {
+    node.always_on != Some(false)
+        && matches!(node.state, NodeStatus::Down | NodeStatus::Draining | NodeStatus::Left)
 }
 
 fn expelled(shared: &SharedPath) -> String {

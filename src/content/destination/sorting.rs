@@ -48,9 +48,11 @@ impl Destination {
             files: limits::files(NEW_FILES_MAX).saturating_sub(spent.files),
         };
         let removed = results.removed.iter().map(|path| path.as_slice()).collect();
-        let agreed_removals = results.removed.iter().filter(|_| self.scope() == Scope::Agreed);
-        let removed_programs =
-            agreed_removals.filter_map(|path| self.downloaded_program(path)).collect();
+        let mut removed_programs = BTreeSet::new();
+        if self.scope() == Scope::Agreed {
+            removed_programs
+                .extend(results.removed.iter().filter_map(|path| self.downloaded_program(path)));
+        }
         let survey = Survey { destination: &self, removed, largest, removed_programs };
         let left = self.scope().sort(results, &survey, budget);
 

@@ -45,9 +45,8 @@ pub(super) async fn identify(
 ) -> Result<Option<(NodeId, JobId)>, ApiError> {
     if let Some(node) = peer.node {
         let job = headers.get(FOR_JOB).and_then(|it| it.to_str().ok()?.parse().ok());
-        if let Some(job) =
-            job.filter(|job| is_about(path, *job, &[&VERBS[..], &VERBS_OF_WINDOW].concat()))
-        {
+        let verbs = [&VERBS[..], &VERBS_OF_WINDOW].concat();
+        if let Some(job) = job.filter(|job| is_about(path, *job, &verbs)) {
             if !api.ask(|reply| inbox::Request::IsInvolved(job, node, reply)).await? {
                 return Err(Code::NoSuchJob.error(format!("job {job} has no task there")));
             }

@@ -10,6 +10,7 @@ use crate::client::task_files::TaskFiles;
 use crate::content::Destination;
 use crate::fs::kinds::is_code;
 use crate::model::compat::reasons::Omission;
+use crate::model::files::FileHash;
 use crate::model::results::Wanted;
 use crate::model::text::escape_glob;
 use crate::runtime::WrittenFiles;
@@ -55,14 +56,18 @@ pub(super) fn deletions(
         let kept_files = kept.iter().filter_map(|(path, _)| latest.find(path));
         let kept_contents: BTreeSet<_> =
             kept_files.filter_map(|file| file.kind.content()).collect();
-        let is_dropped = |path: &[u8]| {
-            let own = destination.own_kind(path).filter(|_| !is_code(path));
-            own.is_some_and(|own| own.content().is_none_or(|it| !kept_contents.contains(&it)))
-        };
-        deleted.retain(|path| is_rotated(path) || keeps_only_code && is_dropped(path));
+        deleted.retain(|path| {
+            is_rotated(path) || keeps_only_code && is_dropped(path, destination, &kept_contents)
+        });
     }
     deleted.extend(destination.unfinished_programs());
     deleted
+}
+
+/// Whether a deleted path is a result of this job whose content is in none of the kept files.
+fn is_dropped(path: &[u8], destination: &Destination, kept: &BTreeSet<(FileHash, u64)>) -> bool {
+    let Some(own) = destination.own_kind(path) else { return false };
+    !is_code(path) && own.content().is_none_or(|content| !kept.contains(&content))
 }
 
 /// Those of these paths whose given file an ended job has moved out of the `wanted` results. All of

@@ -45,7 +45,9 @@ impl Recent {
         for SubmitAfter { job, .. } in after {
             open.extend(client.find(job).await.map(|(_, job)| job));
         }
-        while let Some(job) = open.pop().filter(|_| recent.awaited.len() < STAGES_MAX) {
+        while recent.awaited.len() < STAGES_MAX
+            && let Some(job) = open.pop()
+        {
             if recent.awaited.insert(job.id) {
                 for before in job.details.pipeline.iter().flat_map(|pipeline| &pipeline.after) {
                     open.extend(client.job(before).await);

@@ -145,3 +145,16 @@ fn named_changes(folder: &Path, since: Changed, mut each: impl FnMut(&Path, u64)
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn above_the_margin_only_the_rest_of_a_flood_goes() {
+        let (margin, free) = (100, 150);
+        let goes = |bytes, last_bytes| free < room_wanted(margin, bytes, last_bytes);
+        assert!(goes(40, 0) && goes(30, 40));
+        assert!(!goes(1, 30));
+    }
+}

@@ -12,8 +12,8 @@ use crate::api::{ApiError, Code, Drain, NodeView};
 use crate::auth::Deed;
 use crate::core::policy::Action;
 use crate::daemon::http::admin::affected;
-use crate::daemon::http::remote::Asker;
-use crate::daemon::http::{Api, Peer, remote, stopping};
+use crate::daemon::http::remote::{self, Asker};
+use crate::daemon::http::{Api, Peer, stopping};
 use crate::daemon::{inbox, views};
 use crate::model::report::fits;
 
@@ -54,10 +54,8 @@ pub(in crate::daemon::http) async fn drain(
                 .header(CONTENT_TYPE, "application/json")
                 .body(Body::from(body.unwrap_or_default()))
                 .map_err(|error| Code::BadRequest.error(error.to_string()))?;
-            remote::send(&api, &peer, node, request, Asker::strongest(&api, &peer))
-                .await?
-                .0
-                .map(Body::new)
+            let asker = Asker::strongest(&api, &peer);
+            remote::send(&api, &peer, node, request, asker).await?.0.map(Body::new)
         }
     };
     if is_change && response.status().is_success() {

@@ -75,7 +75,7 @@ impl Invariant for Rule {
             }
             // A cancelled job needs no place. Its home may store that with an earlier record.
             Fact::Synced { record, .. } if record.cancelled => {}
-            // A submitter's copy may show a write that only one holder has got before its home ended.
+            // A submitter's copy may show a write that only one holder has got.
             Fact::Synced { record, .. } if record.copy_of.is_some() => {}
             Fact::Synced { machine, record } => {
                 let job = record.spec.id;
