@@ -78,6 +78,10 @@ impl EventLoop {
             jobs::Effect::Forget(job) => {
                 self.watchers.forget(job);
                 self.notifier.stop(job);
+                // The job may have moved to another home, and this one may still list its needs.
+                if self.streams.executor.launcher.files.needs.has_any_of(self.streams.me) {
+                    self.plans_changed.notify_one();
+                }
                 self.changed_jobs.add(job);
                 self.store.write(StoreWrite::ForgetJob(job), None::<fn()>);
                 self.changed();
