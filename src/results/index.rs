@@ -34,9 +34,6 @@ use crate::runtime::Replaced;
 const KEPT_JOBS: usize = 1_000;
 const KEPT_FILES: usize = 100_000;
 
-/// Earlier versions have shortened an index to so many files.
-const KEPT_FILES_BEFORE: usize = 20_000;
-
 /// Cheap to clone. All methods block.
 #[derive(Clone, Debug)]
 pub(crate) struct ResultIndex {
@@ -174,12 +171,11 @@ impl ResultIndex {
         self.read(|known| known.job(id).cloned())
     }
 
-    /// The paths of all results that have arrived. `None` if older ones may have been dropped.
-    pub(crate) fn delivered(&self) -> Option<BTreeSet<Vec<u8>>> {
+    /// The paths of all results that have arrived.
+    pub(crate) fn delivered(&self) -> BTreeSet<Vec<u8>> {
         self.read(|known| {
             let files = known.files.iter().filter(|(_, (_, common))| common.content.is_some());
-            let is_whole = known.files.len() < KEPT_FILES_BEFORE;
-            is_whole.then(|| files.map(|(path, _)| path.to_vec()).collect())
+            files.map(|(path, _)| path.to_vec()).collect()
         })
     }
 
@@ -438,7 +434,6 @@ pub(super) fn link_name(job: &str) -> Option<String> {
     Some(format!("job-{}", whole_job(job).parse::<JobId>().ok()?))
 }
 
-/// The id of a job, or of the array of an element.
 /// The last `count` values, in the order of their records.
 fn latest<K, V>(all: &BTreeMap<K, (usize, V)>, count: usize) -> impl Iterator<Item = (&K, &V)> {
     let mut ordered: Vec<_> = all.iter().collect();

@@ -28,6 +28,7 @@ use crate::model::results::Wanted;
 use crate::model::text::{escape_glob, printable_bytes};
 use crate::results::download::{Download, Origin};
 use crate::results::index::IndexedJob;
+use crate::results::indexes::index_of;
 use crate::runtime::Replaced;
 
 /// The extensions of a record, and of the list of the files that have come home.
@@ -208,7 +209,8 @@ impl Registry {
     /// Continues to bring a path home.
     pub(super) fn download(&self, record: &Record) -> Result<Download, Error> {
         let job = IndexedJob { given: record.checkpointed.clone(), ..IndexedJob::default() };
-        let download = Download::new(record.results.clone(), job, None)?;
+        let index = index_of(&record.results.root);
+        let download = Download::new(record.results.clone(), job, Some(index))?;
         download
             .continue_with(lockable().create(true).open(self.path(record.shared.id, JOURNAL))?)?;
         Ok(download)
@@ -235,7 +237,8 @@ impl Registry {
             let is_file = entry.kind.content().is_some() && database_of(&entry.path).is_none();
             is_file && (knows_arrivals || is_edited(entry))
         });
-        let destination = self.download(record)?.guarded(&Origin::default());
+        let origin = Origin { id: record.shared.id.to_string(), ..Origin::default() };
+        let destination = self.download(record)?.guarded(&origin);
         let file =
             files.map(|entry| entry.path.as_slice()).find(|path| destination.has_changed(path));
         // Only its folder shows that a file was deleted.

@@ -32,6 +32,7 @@ use crate::model::files::{Entry, FileHash, Manifest};
 use crate::model::order::Order as _;
 use crate::model::shell_command::ShellCommand;
 use crate::model::text::printable;
+use crate::results::indexes::index_of;
 use crate::results::lending::Lending;
 use crate::spawn;
 
@@ -118,9 +119,10 @@ impl Upload<'_> {
                 true => complete()?,
                 false => self.searching(complete)?,
             };
-            let inherited = self.start.inherited();
-            let warning =
-                inherited.and_then(|it| it.add_to(&mut found, (&project.root, &places), earlier));
+            let warning = self.start.inherited().and_then(|inherited| {
+                let delivered = index_of(&project.root).delivered();
+                inherited.add_to(&delivered, &mut found, (&project.root, &places), earlier)
+            });
             let left_out = found.left_out.clone();
             OnceIgnored::default().update(&project.root, &left_out);
             let results = found.results.clone();

@@ -193,10 +193,10 @@ async fn a_daemon_whose_directory_is_relative_downloads_results() {
 }
 
 #[deadline::test]
-async fn an_ignored_file_from_just_before_a_job_is_no_result_of_that_job() {
+async fn an_ignored_file_of_the_user_is_no_result_of_a_job_whenever_it_was_written() {
     let desk = Desk::new(&[(".gpuvineignore", "work/\n")]).await;
-    let first = "mkdir work; echo 1 > work/private
-        submit -J a --out-shared work touch work/model; gpuvine wait a";
+    let first = "mkdir work; echo 1 > work/before
+        submit -J a --out-shared work touch work/model; gpuvine wait a; echo 2 > work/after";
     desk.run(first).await;
     assert_eq!(desk.run("gpuvine run -q --after a ls work 2>/dev/null").await, "model\n");
     desk.mesh.stop().await.unwrap();

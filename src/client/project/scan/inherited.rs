@@ -15,16 +15,14 @@ use crate::model::folder::PATTERNS_MAX;
 use crate::model::order::CollectMap as _;
 use crate::model::text::{printable, shorten};
 use crate::model::time::WallTime;
-use crate::results::indexes::index_of;
 
 #[derive(Debug)]
 pub(in crate::client) struct Inherited {
     /// Their `--out` paths. One selection takes only so many.
     groups: Vec<Earlier>,
-    /// Whether the index of the project has their results. That of a job of 0.3 does not.
+    /// Whether the index of the project knows these jobs. It lacks the jobs of 0.3.
     pub(in crate::client) is_indexed: bool,
-    /// Without the index, a file that was changed before this time is no result of theirs. The
-    /// index has no folders.
+    /// What was changed before this time is no result of theirs. Later changes may be the user's.
     since: WallTime,
     /// The paths, for the user.
     named: String,
@@ -60,14 +58,15 @@ impl Inherited {
     }
 
     /// Adds the results to a scan, of which `own` has chosen the job's own `--out` paths. Returns a
-    /// warning if they cannot be sent.
+    /// warning if they cannot be sent. `delivered` has the paths of the results in the index.
     pub(in crate::client) fn add_to(
         &self,
+        delivered: &BTreeSet<Vec<u8>>,
         scan: &mut Scan,
         (root, data): (&Path, &[&Path]),
         own: Option<&Earlier>,
     ) -> Option<String> {
-        let add = |group| self.add_group(group, scan, (root, data), own).err();
+        let add = |group| self.add_group(group, delivered, scan, (root, data), own).err();
         let why = self.groups.iter().filter_map(add).last()?;
         Some(format!(
             "the job starts without the ignored files in {}, which the jobs before it write: {why}",
@@ -78,6 +77,7 @@ impl Inherited {
     fn add_group(
         &self,
         group: &Earlier,
+        delivered: &BTreeSet<Vec<u8>>,
         scan: &mut Scan,
         (root, data): (&Path, &[&Path]),
         own: Option<&Earlier>,
@@ -87,29 +87,28 @@ impl Inherited {
         if all.results.are_too_many {
             return Err(format!("they are more than {RESULTS_MAX}; send them with --data"));
         }
-        let asks_index = self.is_indexed || group.is_inferred;
-        let delivered = if asks_index { index_of(root).delivered() } else { None };
-        // Old files stay out where the user has asked for that, or `--out .` has not named them.
         let is_wanted = |found: &Found| {
-            // The user's own files in a path that nobody has named may be private.
-            if group.is_inferred {
-                let has_arrived =
-                    delivered.as_ref().is_some_and(|paths| paths.contains(&found.path));
-                return has_arrived || self.is_new_empty_folder(found, root);
-            }
+            let is_result =
+                delivered.contains(&found.path) || self.is_new_empty_folder(found, root);
+            // The user's own files stay out where the user has asked for that, and in a path that
+            // nobody has named, because they may be private.
             let is_excluded = ancestors(&found.path).any(|path| all.excluded.contains(path));
             let is_own = own.is_some_and(|own| own.is_result(&found.path));
-            group.is_result(&found.path) && !is_excluded && !is_own
-                || self.is_result(found, delivered.as_ref())
+            let is_named = !group.is_inferred && group.is_result(&found.path);
+            is_result || is_named && !is_excluded && !is_own
         };
         let (mut taken, mut incomplete) = (BTreeSet::new(), BTreeSet::new());
         let (mut files, mut bytes) = (Vec::new(), 0);
+        let mut may_lack_result = false;
         for found in all.found.iter().filter(|found| group.has(&found.path)) {
             let is_sent = scan.found.binary_search_by(|it| it.path.cmp(&found.path)).is_ok()
                 || own.is_some_and(|own| own.lending.replaces(&found.path));
             match (is_wanted(found), is_sent) {
                 (true, false) => taken.extend(ancestors(&found.path).map(<[u8]>::to_vec)),
-                (false, false) => incomplete.extend(ancestors(&found.path).map(<[u8]>::to_vec)),
+                (false, false) => {
+                    incomplete.extend(ancestors(&found.path).map(<[u8]>::to_vec));
+                    may_lack_result |= !self.is_indexed && self.is_new(found);
+                }
                 (_, true) => {}
             }
             if let Some(stamp) = found.stamp().filter(|_| is_wanted(found)) {
@@ -144,6 +143,9 @@ impl Inherited {
             }
         }
         scan.results.inherited.extend(files);
+        if may_lack_result {
+            return Err("this machine has no list of those results; send them with --data".into());
+        }
         Ok(())
     }
 
@@ -151,28 +153,17 @@ impl Inherited {
     fn is_new_empty_folder(&self, found: &Found, root: &Path) -> bool {
         let path = || root.join(OsStr::from_bytes(&found.path));
         found.what == What::Folder
-            && self.is_result(found, None)
+            && self.is_new(found)
             && path().read_dir().is_ok_and(|mut entries| entries.next().is_none())
     }
 
-    fn is_result(&self, found: &Found, delivered: Option<&BTreeSet<Vec<u8>>>) -> bool {
-        if let Some(delivered) = delivered
-            && found.what != What::Folder
-        {
-            return delivered.contains(&found.path);
-        }
-
-        let (secs, nanos) = match (&found.what, found.modified) {
-            (What::File { stamp, .. }, _) => stamp.changed_at(),
-            (_, Some(nanos)) => (nanos / 1_000_000_000, 0),
-            (_, None) => return false,
+    /// Some file systems keep only whole seconds.
+    fn is_new(&self, found: &Found) -> bool {
+        let secs = match &found.what {
+            What::File { stamp, .. } => Some(stamp.changed_at().0),
+            What::Folder | What::Link(_) => found.modified.map(|nanos| nanos / 1_000_000_000),
         };
-        // Some file systems keep only whole seconds. The time of a folder or a link is from the
-        // clock of its node.
-        if nanos == 0 {
-            return secs + 1 >= self.since.secs().cast_signed();
-        }
-        secs * 1_000 + nanos / 1_000_000 >= self.since.0.cast_signed()
+        secs.is_some_and(|secs| secs + 1 >= self.since.secs().cast_signed())
     }
 }
 
@@ -182,32 +173,41 @@ mod tests {
 
     use super::*;
     use crate::client::project::scan::scan;
-    use crate::clock;
 
-    /// The files that a job gets which waits for one with this `--out`, and the warning.
-    fn sent(out: &str, is_new: bool, own: Option<&Earlier>, max: u64) -> (String, Option<String>) {
+    const FILES: [&str; 4] = ["set/a", "set/old/b", "logs/c", "other/d"];
+
+    /// The files that a job gets which waits for one with this `--out`, and the warning. `results`
+    /// is `None` if the index lacks that job.
+    fn sent(
+        out: &str,
+        results: Option<&[&str]>,
+        own: Option<&Earlier>,
+        max: u64,
+    ) -> (String, Option<String>) {
         let root = tempfile::tempdir().unwrap();
         let root = root.path();
-        for file in ["set/a", "set/old/b", "logs/c", "other/d"] {
+        for file in FILES {
             fs::create_dir_all(root.join(file).parent().unwrap()).unwrap();
             fs::write(root.join(file), "12345").unwrap();
         }
         fs::write(root.join(".gitignore"), "set/\nother/\n.*\n").unwrap();
         fs::write(root.join(".gpuvineignore"), "old/\nlogs/\n").unwrap();
-        let since = WallTime(if is_new { 0 } else { clock::file_time().0 + 10_000 });
         let out = out.to_owned();
         let patterns = Patterns { typed: [&out].into(), ..Patterns::default() };
-        let inherited = Inherited::new(&patterns, "".as_ref(), since, Some(max));
+        let mut inherited = Inherited::new(&patterns, "".as_ref(), WallTime(0), Some(max)).unwrap();
+        inherited.is_indexed = results.is_some();
+        let delivered =
+            results.into_iter().flatten().map(|path| path.as_bytes().to_vec()).collect();
         let mut found = scan(root, &[], own).unwrap();
-        let warning = inherited.unwrap().add_to(&mut found, (root, &[]), own);
+        let warning = inherited.add_to(&delivered, &mut found, (root, &[]), own);
         let files = found.found.iter().filter(|it| it.stamp().is_some());
         (files.map(|it| str::from_utf8(&it.path).unwrap()).collect::<Vec<_>>().join(" "), warning)
     }
 
     #[test]
-    fn results_are_sent_whatever_the_rules_say_and_older_files_only_if_git_ignores_them() {
+    fn results_are_sent_whatever_the_rules_say_and_other_files_only_if_git_ignores_them() {
         let fresh = Earlier::new(&["set".into()], "".as_ref(), true, None);
-        for (out, is_new, own, expected) in [
+        for (out, are_results, own, expected) in [
             ("set", true, None, "set/a set/old/b"),
             ("set", false, None, "set/a"),
             ("set", true, fresh.as_ref(), "set/a set/old/b"),
@@ -217,13 +217,22 @@ mod tests {
             ("", true, None, "logs/c other/d set/a set/old/b"),
             ("", false, None, ""),
         ] {
-            assert_eq!(sent(out, is_new, own, 100), (expected.into(), None), "{out}, {is_new}");
+            let results: &[&str] = if are_results { &FILES } else { &[] };
+            let sent = sent(out, Some(results), own, 100);
+            assert_eq!(sent, (expected.into(), None), "{out}, {are_results}");
         }
     }
 
     #[test]
+    fn without_the_index_a_new_ignored_file_is_not_sent_and_the_user_is_warned() {
+        let warning = "the job starts without the ignored files in set, which the jobs before it \
+            write: this machine has no list of those results; send them with --data";
+        assert_eq!(sent("set", None, None, 100), ("set/a".into(), Some(warning.into())));
+    }
+
+    #[test]
     fn too_many_bytes_are_named_and_none_is_sent() {
-        let (files, warning) = sent("set", true, None, 9);
+        let (files, warning) = sent("set", Some(&FILES), None, 9);
         assert_eq!(files, "");
         assert!(warning.unwrap().contains("in set, which the jobs before it write: 10 B is more"));
     }
