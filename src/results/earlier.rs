@@ -16,7 +16,7 @@ use super::download::nodes_of;
 use super::index::{IndexedJob, ResultIndex};
 use super::indexes::index_of;
 use super::lending::Lending;
-use super::plan::{Action, Place, plan};
+use super::plan::{Action, plan};
 use super::scope::Scope;
 use crate::api::client::Client;
 use crate::api::{Code, JobStatus, JobView, Results, Submit};
@@ -233,7 +233,11 @@ impl Search<'_> {
         let id = &watched.indexed.id;
         tracing::debug!(job = id, facts = ?watched.facts, ?action, "planned for an earlier job");
         let is_lost = watched.job.as_ref().is_some_and(|job| job.state == JobStatus::Lost);
-        if is_lost && !matches!(action, Action::StartWithout { .. } | Action::Refuse(_)) {
+        let has_own_message = matches!(
+            action,
+            Action::StartWithout { .. } | Action::StartWithoutKept | Action::Refuse(_)
+        );
+        if is_lost && !has_own_message {
             self.progress.message(&format!(
                 "job {id} was lost, so the new job may start without the files that job {id} wrote \
                  last; to see them: gpuvine ls {id}"
@@ -244,13 +248,9 @@ impl Search<'_> {
             Action::Upload | Action::Wait => {}
             Action::Fetch => return Ok(watched.lender),
             Action::DownloadFirst => return self.download_first(watched).await,
-            Action::StartWithout { is_final: false, .. }
+            Action::StartWithout { is_final: false, .. } | Action::StartWithoutKept
                 if self.start.inherits_all_files_of(id) => {}
-            Action::StartWithout { .. }
-                if watched.facts.place == Place::Elements && watched.indexed.has_arrived =>
-            {
-                Box::pin(self.tell_kept(&watched.indexed)).await;
-            }
+            Action::StartWithoutKept => Box::pin(self.tell_kept(&watched.indexed)).await,
             Action::StartWithout { why, is_final } => {
                 self.progress
                     .message(&format!("the job starts without the results of job {id}: {why}"));

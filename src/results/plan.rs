@@ -65,6 +65,8 @@ pub(super) enum Action {
         why: String,
         is_final: bool,
     },
+    /// The user is told which files an array has kept on its nodes. The others have arrived.
+    StartWithoutKept,
     /// The new job is refused, unless its user chooses the older files.
     Refuse(String),
 }
@@ -113,9 +115,7 @@ fn action_for(job: &Facts, may_fetch: bool) -> Action {
         Place::Off { .. } => Action::Wait,
 
         Place::Elements if is_awaited => Action::Wait,
-        Place::Elements if job.arrival == Arrival::Ended => {
-            start_without("they are kept on the nodes of an array")
-        }
+        Place::Elements if job.arrival == Arrival::Ended => Action::StartWithoutKept,
         _ if is_awaited && !may_fetch => Action::Wait,
         Place::Unlisted(_) | Place::Partial { .. } if is_ending => Action::Wait,
         Place::OnNodes { bytes, .. } if is_ending && *bytes < LARGE_FILE => Action::Wait,
