@@ -23,6 +23,10 @@ use crate::model::replica::Holders;
 use crate::model::task::SharedSpec;
 use crate::model::time::{Instant, WallTime};
 
+/// The folder of the database in a state folder, and the file in it that the daemon locks.
+const FOLDER: &str = "database";
+const LOCK: &str = "lock";
+
 /// Bytes by which the log grows at least before it is compacted.
 const GROWTH_MIN: u64 = 1024 * 1024;
 
@@ -49,20 +53,20 @@ pub(super) struct Database {
 
 /// Whether a daemon has opened the database of a state folder.
 pub(crate) fn is_in_use(state: &Path) -> bool {
-    let lock = File::open(state.join("database/lock"));
+    let lock = File::open(state.join(FOLDER).join(LOCK));
     lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
 impl Database {
     /// Opens the database of a state folder, or creates it. Repairs a damaged one.
     pub(super) fn open(state: &Path) -> Result<(Self, Loaded), StoreError> {
-        let folder = state.join("database");
+        let folder = state.join(FOLDER);
         let fail = |source| StoreError::File { path: folder.clone(), source };
         match fs::DirBuilder::new().mode(0o700).create(&folder) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             created => created.and_then(|()| File::open(state)?.sync_all()).map_err(fail)?,
         }
-        let lock = open_private(&folder.join("lock")).map_err(fail)?;
+        let lock = open_private(&folder.join(LOCK)).map_err(fail)?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => StoreError::Busy(state.to_owned()),
             TryLockError::Error(source) => fail(source),

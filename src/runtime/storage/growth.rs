@@ -152,7 +152,8 @@ mod tests {
 
     #[test]
     fn above_the_margin_only_the_rest_of_a_flood_goes() {
-        let (margin, free) = (100, 150);
+        let margin = 100;
+        let free = 150;
         let goes = |bytes, last_bytes| free < room_wanted(margin, bytes, last_bytes);
         assert!(goes(40, 0) && goes(30, 40));
         assert!(!goes(1, 30));
