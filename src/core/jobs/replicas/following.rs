@@ -437,6 +437,11 @@ impl Replicas {
         if is_news {
             followed.known = Some(ballot);
             followed.holders.clone_from(&replica.holders);
+            if ballot.node != known.node && !followed.wishes.is_empty() {
+                // The pauses between the questions have grown while the job had no home.
+                followed.tries = 0;
+                self.following.timers.set(job, Some(now));
+            }
         }
         record.copy_of = Some(ballot);
         match replica.ended {

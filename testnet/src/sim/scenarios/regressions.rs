@@ -25,6 +25,7 @@ pub(super) const ALL: &[Scenario] = &[
     ("a job that its home has forgotten still runs", &[1, 1, 0, 0], forgotten_job),
     ("a laptop learns that all holders have lost its job", &[1, 1, 1, 0], lost_by_all),
     ("a laptop learns an end that the home has lost", &[1, 1, 1, 0], end_lost_by_home),
+    ("a new home gets the waiting change of a laptop at once", &[1, 1, 1, 0], wish_for_new_home),
     ("an attempt lost from disk is not repeated", &[1, 1, 0], lost_attempt),
     ("a lost withdrawal is noticed later", &[1, 0, 0], lost_withdrawal),
     ("an impossible job is rejected during a link loss", &[1, 1, 2], impossible_lost),
@@ -158,6 +159,28 @@ fn lost_by_all(story: &mut Story) {
     }
     (0..3).for_each(|server| story.world.start(server));
     story.until("the laptop gives it up", |world| has_ended(world, 3, job));
+}
+
+/// The laptop repeats its change with growing pauses while the job has no home.
+fn wish_for_new_home(story: &mut Story) {
+    const LAPTOP: usize = 3;
+    story.make_laptops();
+    let temper = Temper { runs: secs(60), detached: true, held: true, ..Temper::default() };
+    let job = story.submit(LAPTOP, need(1), temper);
+    story.world.run(secs(5));
+    let home = |world: &World| {
+        let copy = node(world, LAPTOP)?.jobs().find(job)?;
+        world.machine_of(copy.copy_of?.node)
+    };
+    story.expect("a server is the home", |world| home(world).is_some());
+    let Some(first) = home(&story.world) else { return };
+
+    story.world.leave(first);
+    story.world.hold(LAPTOP, job, false);
+    story.until("the job has a new home", |world| home(world) != Some(first));
+    story.world.run(secs(1));
+
+    story.expect("the job runs", |world| runs(world, LAPTOP, job));
 }
 
 fn lost_attempt(story: &mut Story) {
