@@ -27,7 +27,7 @@ use crate::model::pipeline::SharedPath;
 use crate::model::results::Wanted;
 use crate::model::text::{escape_glob, printable_bytes};
 use crate::results::download::{Download, Origin};
-use crate::results::index::IndexedJob;
+use crate::results::index::{IndexedJob, ResultIndex};
 use crate::results::indexes::index_of;
 use crate::runtime::Replaced;
 
@@ -57,6 +57,10 @@ pub(super) struct Record {
     pub(super) has_foreign: bool,
     /// Whether it began empty, for one job with `--fresh`.
     pub(super) is_fresh: bool,
+    /// The index of the project. A download of the daemon lacks the user's variables, and could not
+    /// find that file. The records of 0.4 have none.
+    #[serde(default)]
+    index: Option<String>,
 }
 
 impl Record {
@@ -85,6 +89,7 @@ impl Record {
             waits: BTreeSet::new(),
             has_foreign: false,
             is_fresh: false,
+            index: index_of(&results.root).path().to_str().map(str::to_owned),
         }
     }
 
@@ -209,8 +214,8 @@ impl Registry {
     /// Continues to bring a path home.
     pub(super) fn download(&self, record: &Record) -> Result<Download, Error> {
         let job = IndexedJob { given: record.checkpointed.clone(), ..IndexedJob::default() };
-        let index = index_of(&record.results.root);
-        let download = Download::new(record.results.clone(), job, Some(index))?;
+        let index = record.index.as_ref().map(|path| ResultIndex::at(path.into()));
+        let download = Download::new(record.results.clone(), job, index)?;
         download
             .continue_with(lockable().create(true).open(self.path(record.shared.id, JOURNAL))?)?;
         Ok(download)
