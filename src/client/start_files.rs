@@ -102,7 +102,7 @@ pub(super) struct EarlierStage {
     pub(super) is_here: bool,
     /// Whether they will come there without a further command.
     pub(super) is_coming: bool,
-    /// Whether the index of the project notes its results when they arrive.
+    /// Whether the index of the project has those of its results that are here.
     pub(super) is_indexed: bool,
     /// No result of it has an earlier time of change on this machine.
     pub(super) submitted: Option<WallTime>,

@@ -161,7 +161,7 @@ impl Stages {
             is_unnamed: !has_results(job),
             is_here,
             is_coming: is_on_way && !is_foreign,
-            is_indexed: index_of(root).job(&job.id).is_some(),
+            is_indexed: is_foreign || index_of(root).job(&job.id).is_some(),
             submitted: time(&job.submitted).map(as_file_time),
         };
         let (is_named, ended) = (has_results(job), time(&job.ended));

@@ -88,8 +88,11 @@ impl Inherited {
             return Err(format!("they are more than {RESULTS_MAX}; send them with --data"));
         }
         let is_wanted = |found: &Found| {
-            let is_result =
-                delivered.contains(&found.path) || self.is_new_empty_folder(found, root);
+            // The index has no folders. A folder by itself reveals nothing but its name.
+            let is_result = match found.what {
+                What::Folder => self.is_new(found) && (!group.is_inferred || is_empty(found, root)),
+                _ => delivered.contains(&found.path),
+            };
             // The user's own files stay out where the user has asked for that, and in a path that
             // nobody has named, because they may be private.
             let is_excluded = ancestors(&found.path).any(|path| all.excluded.contains(path));
@@ -107,7 +110,7 @@ impl Inherited {
                 (true, false) => taken.extend(ancestors(&found.path).map(<[u8]>::to_vec)),
                 (false, false) => {
                     incomplete.extend(ancestors(&found.path).map(<[u8]>::to_vec));
-                    may_lack_result |= !self.is_indexed && self.is_new(found);
+                    may_lack_result |= found.what != What::Folder && self.is_new(found);
                 }
                 (_, true) => {}
             }
@@ -143,18 +146,10 @@ impl Inherited {
             }
         }
         scan.results.inherited.extend(files);
-        if may_lack_result {
+        if may_lack_result && !self.is_indexed {
             return Err("this machine has no list of those results; send them with --data".into());
         }
         Ok(())
-    }
-
-    /// The index of a project has no folders. An empty one reveals nothing but its name.
-    fn is_new_empty_folder(&self, found: &Found, root: &Path) -> bool {
-        let path = || root.join(OsStr::from_bytes(&found.path));
-        found.what == What::Folder
-            && self.is_new(found)
-            && path().read_dir().is_ok_and(|mut entries| entries.next().is_none())
     }
 
     /// Some file systems keep only whole seconds.
@@ -165,6 +160,11 @@ impl Inherited {
         };
         secs.is_some_and(|secs| secs + 1 >= self.since.secs().cast_signed())
     }
+}
+
+fn is_empty(folder: &Found, root: &Path) -> bool {
+    let entries = root.join(OsStr::from_bytes(&folder.path)).read_dir();
+    entries.is_ok_and(|mut entries| entries.next().is_none())
 }
 
 #[cfg(test)]
