@@ -290,9 +290,13 @@ impl Jobs {
         if has_live {
             return;
         }
+        // A new home may hear of the end of a batch without having seen its start.
+        let has_outcomes = progress.succeeded + progress.failed > 0 && !entry.record.cancelled;
+        let is_called_off =
+            progress.rejection.is_none() && progress.started.is_none() && !has_outcomes;
         let state = match (&progress.rejection, progress.started) {
             (Some(why), None) => JobState::Rejected { why: why.clone(), at },
-            (None, None) => JobState::Rejected { why: Rejection::Cancelled, at },
+            _ if is_called_off => JobState::Rejected { why: Rejection::Cancelled, at },
             (rejection, started) => {
                 let least = match rejection {
                     Some(_) => 1,
@@ -303,7 +307,7 @@ impl Jobs {
                 JobState::Ended { outcome: Outcome::Exited { code }, place: None, started, at }
             }
         };
-        entry.record.cancelled |= progress.rejection.is_none() && progress.started.is_none();
+        entry.record.cancelled |= is_called_off;
         self.end(array, state, out);
     }
 

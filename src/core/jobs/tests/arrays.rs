@@ -322,6 +322,21 @@ fn elements_leave_a_lost_node_only_if_their_user_allows_it() {
     }
 }
 
+#[test]
+fn an_array_is_not_cancelled_if_its_home_has_missed_the_start_of_its_only_batch() {
+    let (mut home, first) = array(1);
+    let batch = first[0];
+    let granted = Grant { job: batch.job, ..grant(batch.attempt.0).value().clone() };
+    home.hear(Message::Granted(Key::from_seed(&[CONTROLLER; 32]).sign(granted)));
+
+    let outcome = Outcome::Lost { why: "its outcome was given up".into() };
+    home.handle(Input::Ended { task: batch.task(0), outcome, at: AT });
+
+    assert!(matches!(home.state(), JobState::Ended { .. }), "{:?}", home.state());
+    assert!(!home.record().cancelled);
+    assert_eq!(home.progress().failure(0), Some(ExitStatus::Lost));
+}
+
 /// The same rule as for other jobs: the task may be running until its node must have ended it.
 #[test]
 fn elements_of_a_node_that_does_not_answer_start_again_when_their_task_has_ended() {
