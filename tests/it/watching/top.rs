@@ -210,7 +210,7 @@ async fn a_job_is_opened_read_entered_and_cancelled() {
     let Some(tmux) = Tmux::open(&mesh, "").await else { return };
     tmux.sees_line(&["/80G", "llama"]).await;
     tmux.presses("Enter");
-    tmux.sees(&["running for", "UTILIZATION", "LOG", "epoch 99%"]).await;
+    tmux.sees(&["running for", "CPUS", "LOG", "epoch 99%"]).await;
 
     tmux.types("l");
     let screen = tmux.sees(&["line-170.", "epoch 99%"]).await;
