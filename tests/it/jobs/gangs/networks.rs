@@ -96,11 +96,8 @@ async fn two_nodes_with_the_same_address_do_not_pass_for_connected() {
     let listen = format!("/ip4/10.77.0.N/udp/{PORT}/quic-v1");
     let mesh = mesh(&lan, &listen, &[&own], &["sim:1xA100-80G"; 2]).await;
 
-    let node = &mesh.nodes[0];
-    node.output(&["submit", "-N2", "--no-upload", "true"]).await.unwrap();
-    let says_why = |view: &crate::live::mesh::View| {
-        format!("{:?}", view.jobs).contains("both have the address 172.17.0.2").then_some(())
-    };
-    node.until("the job says why it waits", says_why).await.unwrap();
+    let mut run = mesh.nodes[0].gpuvine(&["run", "-N2", "--no-upload", "true"]);
+    let output = run.output().await.unwrap();
+    assert!(text(&output.stderr).contains("both have the address 172.17.0.2"), "{output:?}");
     mesh.stop().await.unwrap();
 }
