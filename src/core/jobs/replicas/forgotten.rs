@@ -167,8 +167,9 @@ impl Replicas {
                     self.doubted.insert(older, now + REPLACE_AFTER);
                 }
             }
-            // It knows that the job has ended.
-            Some(_) if replica.ended => {}
+            // The only news about an ended job is that its notification has been sent.
+            Some((_, latest))
+                if replica.ended && (!replica.owes_notification || latest.owes_notification) => {}
             Some((_, latest)) if latest.secret == replica.secret && is_small(latest) => {
                 self.held.learn(self.first.node, job, latest.clone());
             }
