@@ -228,12 +228,16 @@ impl ResultIndex {
     /// The record of a job with results is flushed, because a power cut must not hide that those
     /// are on a node.
     pub(crate) fn add_job(&self, job: IndexedJob) -> io::Result<()> {
-        if self.read(Known::is_long) {
-            best_effort::log("shorten", &self.path, self.shorten());
-        }
+        self.shorten_if_long();
         let is_plain = job.scope() == Scope::Plain;
         let file = self.append(&Record::Job(Box::new(job)))?;
         if is_plain { Ok(()) } else { file.sync_data() }
+    }
+
+    pub(crate) fn shorten_if_long(&self) {
+        if self.read(Known::is_long) {
+            best_effort::log("shorten", &self.path, self.shorten());
+        }
     }
 
     /// Adds a job that was left out at its submission, because most such jobs write nothing.

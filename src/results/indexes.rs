@@ -31,6 +31,12 @@ pub(crate) fn index_of(root: &Path) -> ResultIndex {
     open(path_for(root.as_os_str().as_bytes()))
 }
 
+/// The index of what has come from the shared paths of a project. In the main index, those files
+/// would be earlier results, which another job may replace while their path is still on its node.
+pub(crate) fn shared_index_of(root: &Path) -> ResultIndex {
+    open(index_of(root).path().with_extension("shared"))
+}
+
 fn open(path: PathBuf) -> ResultIndex {
     OPEN.lock().entry(path.clone()).or_insert_with(|| ResultIndex::at(path)).clone()
 }

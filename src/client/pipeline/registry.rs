@@ -28,7 +28,7 @@ use crate::model::results::Wanted;
 use crate::model::text::{escape_glob, printable_bytes};
 use crate::results::download::{Download, Origin};
 use crate::results::index::{IndexedJob, ResultIndex};
-use crate::results::indexes::index_of;
+use crate::results::indexes::shared_index_of;
 use crate::runtime::Replaced;
 
 /// The extensions of a record, and of the list of the files that have come home.
@@ -57,7 +57,7 @@ pub(super) struct Record {
     pub(super) has_foreign: bool,
     /// Whether it began empty, for one job with `--fresh`.
     pub(super) is_fresh: bool,
-    /// The index of the project. A download of the daemon lacks the user's variables, and could not
+    /// See [`shared_index_of`]. A download of the daemon lacks the user's variables, and could not
     /// find that file. The records of 0.4 have none.
     #[serde(default)]
     index: Option<String>,
@@ -89,7 +89,7 @@ impl Record {
             waits: BTreeSet::new(),
             has_foreign: false,
             is_fresh: false,
-            index: index_of(&results.root).path().to_str().map(str::to_owned),
+            index: shared_index_of(&results.root).path().to_str().map(str::to_owned),
         }
     }
 
@@ -215,6 +215,7 @@ impl Registry {
     pub(super) fn download(&self, record: &Record) -> Result<Download, Error> {
         let job = IndexedJob { given: record.checkpointed.clone(), ..IndexedJob::default() };
         let index = record.index.as_ref().map(|path| ResultIndex::at(path.into()));
+        index.iter().for_each(ResultIndex::shorten_if_long);
         let download = Download::new(record.results.clone(), job, index)?;
         download
             .continue_with(lockable().create(true).open(self.path(record.shared.id, JOURNAL))?)?;
