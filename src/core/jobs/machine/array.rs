@@ -291,11 +291,11 @@ impl Jobs {
             return;
         }
         // A new home may hear of the end of a batch without having seen its start.
-        let has_outcomes = progress.succeeded + progress.failed > 0 && !entry.record.cancelled;
-        let is_called_off =
-            progress.rejection.is_none() && progress.started.is_none() && !has_outcomes;
+        let has_run = progress.started.is_some() || progress.succeeded > 0;
+        let has_failed = progress.failed > 0 && !entry.record.cancelled;
+        let is_called_off = progress.rejection.is_none() && !has_run && !has_failed;
         let state = match (&progress.rejection, progress.started) {
-            (Some(why), None) => JobState::Rejected { why: why.clone(), at },
+            (Some(why), _) if !has_run => JobState::Rejected { why: why.clone(), at },
             _ if is_called_off => JobState::Rejected { why: Rejection::Cancelled, at },
             (rejection, started) => {
                 let least = match rejection {

@@ -168,8 +168,7 @@ impl Replicas {
                 }
             }
             // The only news about an ended job is that its notification has been sent.
-            Some((_, latest))
-                if replica.ended && (!replica.owes_notification || latest.owes_notification) => {}
+            Some((_, latest)) if replica.ended && !is_notified_since(replica, latest) => {}
             Some((_, latest)) if latest.secret == replica.secret && is_small(latest) => {
                 self.held.learn(self.first.node, job, latest.clone());
             }
@@ -237,6 +236,11 @@ impl Replicas {
             self.step_down(job, out);
         }
     }
+}
+
+/// Whether a later record of an ended job says that its notification has been sent.
+fn is_notified_since(own: &Replica, latest: &Replica) -> bool {
+    own.owes_notification && latest.ended && !latest.owes_notification
 }
 
 /// The place of a node among those that may replace the home, from 1.

@@ -337,6 +337,20 @@ fn an_array_is_not_cancelled_if_its_home_has_missed_the_start_of_its_only_batch(
     assert_eq!(home.progress().failure(0), Some(ExitStatus::Lost));
 }
 
+#[test]
+fn a_cancelled_array_has_run_if_an_element_has_succeeded_without_a_known_start() {
+    let (mut home, first) = array(2);
+    let batch = first[0];
+    let granted = Grant { job: batch.job, ..grant(batch.attempt.0).value().clone() };
+    home.hear(Message::Granted(Key::from_seed(&[CONTROLLER; 32]).sign(granted)));
+    home.end_batch(batch, &[0], 10);
+
+    home.handle(Input::Cancel { job: spec().id, now: false });
+
+    assert_eq!(home.progress().succeeded, 1);
+    assert!(matches!(home.state(), JobState::Ended { .. }), "{:?}", home.state());
+}
+
 /// The same rule as for other jobs: the task may be running until its node must have ended it.
 #[test]
 fn elements_of_a_node_that_does_not_answer_start_again_when_their_task_has_ended() {
