@@ -171,8 +171,13 @@ impl ResultIndex {
         self.read(|known| known.job(id).cloned())
     }
 
+    /// Whether all that has arrived from a job is listed. A full index drops its oldest files.
+    pub(super) fn lists_all_of(&self, id: &str) -> bool {
+        self.read(|known| known.job(id).is_some() && known.files.len() < KEPT_FILES)
+    }
+
     /// The paths of all results that have arrived.
-    pub(crate) fn delivered(&self) -> BTreeSet<Vec<u8>> {
+    pub(super) fn delivered(&self) -> BTreeSet<Vec<u8>> {
         self.read(|known| {
             let files = known.files.iter().filter(|(_, (_, common))| common.content.is_some());
             files.map(|(path, _)| path.to_vec()).collect()
@@ -228,16 +233,12 @@ impl ResultIndex {
     /// The record of a job with results is flushed, because a power cut must not hide that those
     /// are on a node.
     pub(crate) fn add_job(&self, job: IndexedJob) -> io::Result<()> {
-        self.shorten_if_long();
-        let is_plain = job.scope() == Scope::Plain;
-        let file = self.append(&Record::Job(Box::new(job)))?;
-        if is_plain { Ok(()) } else { file.sync_data() }
-    }
-
-    pub(crate) fn shorten_if_long(&self) {
         if self.read(Known::is_long) {
             best_effort::log("shorten", &self.path, self.shorten());
         }
+        let is_plain = job.scope() == Scope::Plain;
+        let file = self.append(&Record::Job(Box::new(job)))?;
+        if is_plain { Ok(()) } else { file.sync_data() }
     }
 
     /// Adds a job that was left out at its submission, because most such jobs write nothing.

@@ -19,9 +19,13 @@ use crate::best_effort;
 use crate::client::StateFolder;
 use crate::content::hash;
 use crate::fs::stamp::Stamp;
+use crate::model::pipeline::SharedPath;
 
 /// A new project may be a copy of one of so many projects that have had jobs last.
 const ORIGINALS_MAX: usize = 8;
+
+/// The two indexes of each project.
+const KINDS: [fn(&Path) -> ResultIndex; 2] = [index_of, shared_index_of];
 
 /// The indexes that this process has used, so that it reads each record once.
 static OPEN: Mutex<BTreeMap<PathBuf, ResultIndex>> = Mutex::new(BTreeMap::new());
@@ -37,8 +41,20 @@ pub(crate) fn shared_index_of(root: &Path) -> ResultIndex {
     open(index_of(root).path().with_extension("shared"))
 }
 
-fn open(path: PathBuf) -> ResultIndex {
+/// The index in this file.
+pub(crate) fn open(path: PathBuf) -> ResultIndex {
     OPEN.lock().entry(path.clone()).or_insert_with(|| ResultIndex::at(path)).clone()
+}
+
+/// The paths of all that has come to a project from jobs and shared paths. Blocks.
+pub(crate) fn delivered_to(root: &Path) -> BTreeSet<Vec<u8>> {
+    KINDS.iter().flat_map(|of| of(root).delivered()).collect()
+}
+
+/// Whether [`delivered_to`] has all that has come from a job and its shared paths. Blocks.
+pub(crate) fn lists_all_of(root: &Path, job: &str, shared: &[SharedPath]) -> bool {
+    let is_listed = |path: &SharedPath| shared_index_of(root).lists_all_of(&path.id.to_string());
+    index_of(root).lists_all_of(job) && shared.iter().all(is_listed)
 }
 
 /// The account of a job that has files which are not here, in whatever project. Blocks.
@@ -85,7 +101,8 @@ pub(crate) fn start_index(root: &Path) {
     let entries = fs::read_dir(folder()).into_iter().flatten().flatten();
     let changed = |entry: fs::DirEntry| {
         let found = entry.metadata().ok().filter(fs::Metadata::is_file)?;
-        Some((found.modified().ok()?, entry.path()))
+        let is_main = entry.path().extension().is_none();
+        is_main.then_some((found.modified().ok()?, entry.path()))
     };
     let indexes: BTreeSet<_> = entries.filter_map(changed).collect();
     let mut copied = BTreeMap::new();
@@ -104,7 +121,7 @@ pub(crate) fn start_index(root: &Path) {
     }
 }
 
-/// Gives a project that was renamed the index that it had under its old path.
+/// Gives a project that was renamed the indexes that it had under its old path.
 ///
 /// A link beside the indexes has the last path of each project. The link is named after the inode
 /// of the project's folder and its time of birth, because a new folder may get an old inode.
@@ -119,9 +136,10 @@ fn follow_rename(root: &Path) {
         if old_root == root {
             return;
         }
-        let [old, new] = [old_root.as_path(), root].map(index_of);
-        if !old_root.exists() && !new.path().exists() {
-            best_effort::rename(old.path(), new.path());
+        for [old, new] in KINDS.map(|of| [of(&old_root), of(root)]) {
+            if !old_root.exists() && old.path().exists() && !new.path().exists() {
+                best_effort::rename(old.path(), new.path());
+            }
         }
         best_effort::remove_file(&link);
     }

@@ -28,7 +28,7 @@ use crate::model::results::Wanted;
 use crate::model::text::{escape_glob, printable_bytes};
 use crate::results::download::{Download, Origin};
 use crate::results::index::{IndexedJob, ResultIndex};
-use crate::results::indexes::shared_index_of;
+use crate::results::indexes::{self, shared_index_of};
 use crate::runtime::Replaced;
 
 /// The extensions of a record, and of the list of the files that have come home.
@@ -91,6 +91,10 @@ impl Record {
             is_fresh: false,
             index: shared_index_of(&results.root).path().to_str().map(str::to_owned),
         }
+    }
+
+    fn index(&self) -> Option<ResultIndex> {
+        self.index.as_ref().map(|path| indexes::open(path.into()))
     }
 
     pub(super) fn is_of(&self, job: &JobView) -> bool {
@@ -186,6 +190,10 @@ impl Registry {
     }
 
     pub(super) fn add(&self, record: &Record) -> io::Result<()> {
+        if let Some(index) = record.index() {
+            let id = record.shared.id.to_string();
+            index.add_if_new(&IndexedJob { id, ..IndexedJob::default() });
+        }
         let new = self.folder.join("new");
         let mut file = File::create(&new)?;
         file.write_all(&cbor::encode(record))?;
@@ -214,9 +222,7 @@ impl Registry {
     /// Continues to bring a path home.
     pub(super) fn download(&self, record: &Record) -> Result<Download, Error> {
         let job = IndexedJob { given: record.checkpointed.clone(), ..IndexedJob::default() };
-        let index = record.index.as_ref().map(|path| ResultIndex::at(path.into()));
-        index.iter().for_each(ResultIndex::shorten_if_long);
-        let download = Download::new(record.results.clone(), job, index)?;
+        let download = Download::new(record.results.clone(), job, record.index())?;
         download
             .continue_with(lockable().create(true).open(self.path(record.shared.id, JOURNAL))?)?;
         Ok(download)

@@ -17,7 +17,7 @@ use crate::model::id::JobId;
 use crate::model::pipeline::{STAGES_MAX, SharedPath, Stage, overlap};
 use crate::model::text::escape_glob;
 use crate::model::time::WallTime;
-use crate::results::indexes::index_of;
+use crate::results::indexes::{index_of, lists_all_of};
 use crate::results::wanted::{has_results, option_values, pattern, patterns_of};
 
 /// Stages about which their nodes are asked at the same time.
@@ -161,7 +161,7 @@ impl Stages {
             is_unnamed: !has_results(job),
             is_here,
             is_coming: is_on_way && !is_foreign,
-            is_indexed: is_foreign || index_of(root).job(&job.id).is_some(),
+            is_indexed: is_foreign || lists_all_of(root, &job.id, &pipeline.shared),
             submitted: time(&job.submitted).map(as_file_time),
         };
         let (is_named, ended) = (has_results(job), time(&job.ended));

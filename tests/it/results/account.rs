@@ -193,6 +193,17 @@ async fn a_daemon_whose_directory_is_relative_downloads_results() {
 }
 
 #[deadline::test]
+async fn without_the_index_of_a_shared_path_its_ignored_results_are_named() {
+    let desk = Desk::new(&[(".gpuvineignore", "work/\n")]).await;
+    let first = "mkdir work; submit -J a --out-shared work touch work/model; gpuvine wait a
+        rm \"$XDG_STATE_HOME\"/gpuvine-results/*.shared";
+    desk.run(first).await;
+    let told = desk.run("gpuvine run --after a true 2>&1").await;
+    assert!(told.contains("this machine has no list of those results"), "{told}");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 async fn an_ignored_file_of_the_user_is_no_result_of_a_job_whenever_it_was_written() {
     let desk = Desk::new(&[(".gpuvineignore", "work/\n")]).await;
     let first = "mkdir work; echo 1 > work/before

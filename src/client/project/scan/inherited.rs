@@ -20,7 +20,8 @@ use crate::model::time::WallTime;
 pub(in crate::client) struct Inherited {
     /// Their `--out` paths. One selection takes only so many.
     groups: Vec<Earlier>,
-    /// Whether the index of the project knows these jobs. It lacks the jobs of 0.3.
+    /// Whether the indexes of the project list all results of these jobs. They lack the jobs of
+    /// 0.3, and the shared paths of 0.4.
     pub(in crate::client) is_indexed: bool,
     /// What was changed before this time is no result of theirs. Later changes may be the user's.
     since: WallTime,
@@ -33,6 +34,12 @@ pub(in crate::client) struct Inherited {
 pub(in crate::client) struct Patterns<'a> {
     pub(in crate::client) typed: BTreeSet<&'a String>,
     pub(in crate::client) inferred: BTreeSet<&'a String>,
+}
+
+/// Whether files are not sent that have changed since the submission of those jobs.
+enum Unsent {
+    NewFiles,
+    NoNewFile,
 }
 
 impl Inherited {
@@ -66,7 +73,12 @@ impl Inherited {
         (root, data): (&Path, &[&Path]),
         own: Option<&Earlier>,
     ) -> Option<String> {
-        let add = |group| self.add_group(group, delivered, scan, (root, data), own).err();
+        let add = |group| match self.add_group(group, delivered, scan, (root, data), own) {
+            Ok(Unsent::NewFiles) if !self.is_indexed => {
+                Some("this machine has no list of those results; send them with --data".into())
+            }
+            added => added.err(),
+        };
         let why = self.groups.iter().filter_map(add).last()?;
         Some(format!(
             "the job starts without the ignored files in {}, which the jobs before it write: {why}",
@@ -74,6 +86,7 @@ impl Inherited {
         ))
     }
 
+    /// After an error, the scan is unchanged.
     fn add_group(
         &self,
         group: &Earlier,
@@ -81,7 +94,7 @@ impl Inherited {
         scan: &mut Scan,
         (root, data): (&Path, &[&Path]),
         own: Option<&Earlier>,
-    ) -> Result<(), String> {
+    ) -> Result<Unsent, String> {
         let mut all = list_project(root, data, Some(group)).map_err(|error| error.error.message)?;
         all.choose(root, Some(group));
         if all.results.are_too_many {
@@ -146,10 +159,7 @@ impl Inherited {
             }
         }
         scan.results.inherited.extend(files);
-        if may_lack_result && !self.is_indexed {
-            return Err("this machine has no list of those results; send them with --data".into());
-        }
-        Ok(())
+        Ok(if may_lack_result { Unsent::NewFiles } else { Unsent::NoNewFile })
     }
 
     /// Some file systems keep only whole seconds.
