@@ -168,7 +168,8 @@ def places_left_on_node(claim):
     other = claim.other
     if other not in claim.earlier_jobs:
         return False
-    return claim.places <= (other.written_places | set(DATABASES)) - other.named
+    flooded = {place for place in PLACES if f"flood:{place}" in other.actions}
+    return claim.places <= (other.written_places | flooded | set(DATABASES)) - other.named
 
 
 def fresh_places(claim):

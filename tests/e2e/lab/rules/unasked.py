@@ -1,4 +1,4 @@
-"""A job without results replaces and deletes nothing on its machine, and creates no program.
+"""A job without results replaces and deletes only unedited results, and creates no program.
 
 With `--no-auto`, it creates nothing. `results.py` checks that the new files of other jobs arrive.
 """
@@ -23,9 +23,10 @@ def check_unit(lab, reference, unit, machine):
         return
 
     values = {item: it for item, it in reference.initial.items() if files.unit_of(item) == unit}
-    is_download = home and not values
     values |= {version.item: version.value for version in home}
     kept = {item: value for item, value in values.items() if value}
+    last_commands = {version.item: version.writer.step.command for version in home}
+    is_download = home and all(last_commands.get(item, "edit") != "edit" for item in kept)
     found = files.items(lab.machines.project(machine), unit)
     brings_new_files = any(job.brings_new_files and job.machine == machine for job in holders)
     lab.counts["units without results compared"] += 1
