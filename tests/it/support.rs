@@ -1,6 +1,6 @@
 //! Helpers for the integration tests.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
@@ -23,6 +23,24 @@ pub(crate) mod witness;
 
 pub(crate) fn program() -> Program {
     Program { path: env!("CARGO_BIN_EXE_gpuvine").into(), prefix: Vec::new() }
+}
+
+/// The program in this folder, as one whose daemon takes no copy of a large project. Otherwise that
+/// depends on how fast the job starts.
+pub(crate) fn program_without_copies(folder: &Path) -> Program {
+    let path = folder.join("gpuvine");
+    if std::fs::hard_link(program().path, &path).is_err() {
+        // Another thread could fork while this process writes the file, which would keep it busy.
+        assert!(
+            std::process::Command::new("cp")
+                .args([&program().path, &path])
+                .status()
+                .unwrap()
+                .success()
+        );
+    }
+    std::fs::write(folder.join("never-copy"), "").unwrap();
+    Program { path, prefix: Vec::new() }
 }
 
 /// Starts a mesh of these nodes: name and GPUs, see [`kind`].

@@ -36,11 +36,15 @@ const STREAMS: usize = 4;
 /// Time before a stream is opened again. The daemon may be restarting.
 const OPEN_AGAIN: Duration = Duration::from_millis(200);
 
-/// Whether so many bytes are too many for a copy. For `tests/e2e/lab`, a debug build sends all
-/// files directly if `always-direct` is beside the program.
+/// Whether so many bytes are too many for a copy.
 pub(super) fn is_large(bytes: u64) -> bool {
-    let is_forced = |program: std::path::PathBuf| program.with_file_name("always-direct").exists();
-    bytes >= DIRECT_MIN || cfg!(debug_assertions) && std::env::current_exe().is_ok_and(is_forced)
+    bytes >= DIRECT_MIN || test_asks_for("always-direct")
+}
+
+/// Whether a file with this name is beside the program. Only debug builds look for it.
+fn test_asks_for(name: &str) -> bool {
+    cfg!(debug_assertions)
+        && std::env::current_exe().is_ok_and(|program| program.with_file_name(name).exists())
 }
 
 /// The files of one manifest that this process sends.
@@ -63,7 +67,9 @@ impl DirectFiles {
             let mut streams = vec![self.keep_open(self.delivery, Some(first))];
             streams.resize_with(STREAMS, || self.keep_open(self.delivery, None));
             let is_copied = async {
-                self.startup.is_overdue().await && self.keep_open(Delivery::Copy, None).await
+                self.startup.is_overdue().await
+                    && !test_asks_for("never-copy")
+                    && self.keep_open(Delivery::Copy, None).await
             };
             // A node whose stream is dropped asks again, and gets the rest from the daemon's copy.
             tokio::select! {

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use rustix::process::Signal;
 use tokio::process::{Child, Command};
 
-use crate::live::mesh::Node;
+use crate::live::mesh::{Node, Program};
 use crate::support::desk::Desk;
 use crate::support::{code, program, text};
 
@@ -76,7 +76,11 @@ impl Site {
 
     /// Starts `gpuvine run` on the laptop.
     fn start(&self, arguments: &str) -> Child {
-        let mut run = Command::new(program().path);
+        self.start_with(program(), arguments)
+    }
+
+    fn start_with(&self, program: Program, arguments: &str) -> Child {
+        let mut run = Command::new(program.path);
         run.env_clear().envs(self.desk.variables()).current_dir(&self.desk.folder);
         run.args(["run", "-J", "train"]).args(arguments.split(' ')).kill_on_drop(true);
         run.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()

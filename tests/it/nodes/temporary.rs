@@ -96,8 +96,9 @@ impl Lab {
     async fn run(&self, script: &str) -> String {
         let (program, root) = (program().path, self.mesh.root().display());
         let on = format!(
-            "on() {{ state='{root}'/$1; shift; XDG_CACHE_HOME=$state.cache XDG_STATE_HOME=$state.user \
-             XDG_CONFIG_HOME=$state.config '{}' --dir \"$state\" \"$@\"; }}",
+            "program='{}'
+            on() {{ state='{root}'/$1; shift; XDG_CACHE_HOME=$state.cache XDG_STATE_HOME=$state.user \
+             XDG_CONFIG_HOME=$state.config \"$program\" --dir \"$state\" \"$@\"; }}",
             program.display()
         );
         let mut shell = Program { path: "/bin/sh".into(), prefix: Vec::new() }.command();

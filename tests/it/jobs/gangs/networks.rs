@@ -4,6 +4,7 @@ use std::process::Stdio;
 
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
+use crate::live::mesh::View;
 use crate::network::lan::{lan, mesh};
 use crate::support::lan::PORT;
 use crate::support::{on_all_nodes, skipped, text};
@@ -96,8 +97,19 @@ async fn two_nodes_with_the_same_address_do_not_pass_for_connected() {
     let listen = format!("/ip4/10.77.0.N/udp/{PORT}/quic-v1");
     let mesh = mesh(&lan, &listen, &[&own], &["sim:1xA100-80G"; 2]).await;
 
+    let why = "both have the address 172.17.0.2";
     let mut run = mesh.nodes[0].gpuvine(&["run", "-N2", "--no-upload", "true"]);
     let output = run.output().await.unwrap();
-    assert!(text(&output.stderr).contains("both have the address 172.17.0.2"), "{output:?}");
+    assert!(text(&output.stderr).contains(why), "{output:?}");
+
+    // A launcher would hang, so its job waits.
+    let node = &mesh.nodes[0];
+    node.output(&["submit", "-N2", "--no-upload", "sh", "-c", "torchrun train.py"]).await.unwrap();
+    let says_why = |view: &View| {
+        let mut waiting =
+            view.jobs.iter().filter(|job| !job.state.is_ended() && job.started.is_none());
+        waiting.any(|job| format!("{job:?}").contains(why)).then_some(())
+    };
+    node.until("the job says why it waits", says_why).await.unwrap();
     mesh.stop().await.unwrap();
 }

@@ -6,8 +6,8 @@ use rustix::process::Signal;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
 use super::{Site, ending, has};
-use crate::support::mesh;
 use crate::support::window::Window;
+use crate::support::{mesh, program_without_copies};
 
 const HANDED_OVER: &str = r#"until_shows laptop train '"home":"alpha"'"#;
 
@@ -187,16 +187,13 @@ async fn a_job_waits_for_its_input_after_an_empty_battery_until_it_is_detached()
 async fn a_lasting_job_takes_edits_although_no_server_has_its_large_project() {
     let site = Site::of_one_server(&[]).await;
     site.run("for i in 1 2 3 4; do head -c 20000000 /dev/urandom >part$i.txt; done").await;
-    let run = site.start("--no-auto sh train.sh");
+    let program = program_without_copies(site.desk.mesh.root());
+    let run = site.start_with(program, "--no-auto sh train.sh");
     site.run(&format!("await started; {HANDED_OVER}")).await;
 
     site.run("echo edit >new.py; gpuvine sync train; gpuvine detach train").await;
 
-    // After a slow start the daemon has a copy of the files, and the job can run again.
-    let told = site.run("gpuvine requeue train 2>&1 || echo refused").await;
-    if told.ends_with("refused\n") {
-        has(&told, "use `gpuvine rerun`");
-    }
+    has(&site.run("fails gpuvine requeue train").await, "use `gpuvine rerun`");
     site.run("reached go; gpuvine wait train").await;
     assert_eq!(ending(run).await.0, 75);
 }

@@ -13,8 +13,8 @@ use super::{GPU, Lab};
 use crate::live::mesh::{Node, share_with_tasks};
 use crate::support::{noise, program};
 
-const JOBS: usize = 60;
-const PODS: usize = 12;
+const JOBS: usize = 100;
+const PODS: usize = 20;
 const AT_ONCE: usize = 4;
 
 /// Adds ten steps to its results, and continues those of an earlier attempt. A lock in the folder

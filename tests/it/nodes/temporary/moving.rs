@@ -3,6 +3,7 @@
 use rustix::process::Signal;
 
 use super::{GPU, Lab, has};
+use crate::support::program_without_copies;
 
 #[deadline::test]
 #[ignore = "slow"]
@@ -129,8 +130,10 @@ async fn a_detached_job_ends_if_it_moves_and_only_its_command_had_its_files() {
     lab.run("for i in 1 2 3 4; do head -c 20000000 /dev/urandom >part$i.txt; done").await;
     lab.run("on server drain").await;
     lab.add_pod("pod", &[]).await;
-    let run = "gpuvine run -J train --no-auto --deps requirements.txt wc -c part4.txt";
-    lab.run(&format!("exec >/dev/null 2>&1 </dev/null; {run} &")).await;
+    let program = program_without_copies(lab.mesh.root()).path;
+    let run = "run -J train --no-auto --deps requirements.txt wc -c part4.txt";
+    lab.run(&format!("program={program:?}; exec >/dev/null 2>&1 </dev/null; gpuvine {run} &"))
+        .await;
     building.written().await;
     lab.run("gpuvine detach train").await;
 
@@ -138,10 +141,6 @@ async fn a_detached_job_ends_if_it_moves_and_only_its_command_had_its_files() {
     lab.await_exit_of_pod().await;
 
     let told = lab.run("on server undrain; gpuvine wait train || echo wait has failed").await;
-    if told.contains("wait has failed") {
-        has(&told, "its files are not here any more");
-    } else {
-        // After a slow start the daemon has a copy of the files, and the job can move.
-        has(&lab.run("gpuvine logs train").await, "20000000 part4.txt");
-    }
+    has(&told, "wait has failed");
+    has(&told, "its files are not here any more");
 }
