@@ -139,17 +139,20 @@ fn jobs_among(items: &[DiskItem], is_meant: impl Fn(&DiskItem) -> bool) -> Optio
 
 /// Names the results that would be lost with a node.
 pub(super) async fn name_only_copies(node: &NodeView, client: &Client, printer: &Printer) {
+    only_copies(node, client).await.iter().for_each(|line| printer.message(line));
+}
+
+/// The lines of [`name_only_copies`].
+pub(super) async fn only_copies(node: &NodeView, client: &Client) -> Vec<String> {
+    let mut lines = Vec::new();
     let items = disk_of(node, client).await.map(|disk| disk.items);
     if items.is_none() && node.state.is_alive() {
-        printer.message(&format!(
-            "{} does not say which results it has: try `gpuvine disk`",
-            node.name
-        ));
+        lines.push(format!("{} does not say which results it has: try `gpuvine disk`", node.name));
     }
 
     let items = items.unwrap_or_default();
     if let Some(jobs) = jobs_among(&items, is_needed) {
-        printer.message(&format!("unended jobs need files that only {} has: {jobs}", node.name));
+        lines.push(format!("unended jobs need files that only {} has: {jobs}", node.name));
     }
     for (kind, what, fetch) in [
         (DiskKind::Undelivered, "results", "gpuvine pull JOB"),
@@ -157,12 +160,13 @@ pub(super) async fn name_only_copies(node: &NodeView, client: &Client, printer: 
         (DiskKind::Unread, "unread output", "gpuvine logs JOB"),
     ] {
         if let Some(jobs) = jobs_among(&items, |item| item.kind == kind) {
-            printer.message(&format!(
+            lines.push(format!(
                 "only {} has the {what} of {jobs}; to keep them: {fetch}",
                 node.name
             ));
         }
     }
+    lines
 }
 
 async fn name_jobs(node: &NodeView, client: &Client, printer: &Printer) {

@@ -3,8 +3,10 @@
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
+use tokio::time::timeout;
+
 use super::args::Globals;
-use super::drain::name_only_copies;
+use super::drain::only_copies;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
 use super::{autostart, leave, secret, slurm, ssh};
@@ -15,8 +17,11 @@ use crate::client::progress::{Progress as _, Question};
 use crate::config::{Paths, SYSTEM_SOCKET, machine};
 use crate::daemon::setup;
 use crate::model::shell_command::ShellCommand;
+use crate::model::time::Duration;
 use crate::runtime::{SHORT_PATHS, processes, remove_dead_links, remove_folder};
 use crate::store;
+
+const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  gpuvine uninstall && uv tool uninstall gpuvine\n  \
@@ -43,9 +48,13 @@ pub(crate) async fn run(args: Args, globals: &Globals, printer: &Printer) -> Res
     refuse_running_tasks(&paths)?;
 
     // A directory that the user has chosen may contain other files, and the user other nodes.
-    let is_named = globals.dir.is_some() || globals.socket.is_some();
-    let files = if is_named { Vec::new() } else { existing_files(&paths) };
+    let files = if globals.dir.is_some() { Vec::new() } else { existing_files(&paths) };
+    let mut named = None;
     if !files.is_empty() {
+        if let Some(Daemon { client, node }) = &daemon {
+            let lines = named.insert(only_copies(node, client).await);
+            lines.iter().for_each(|line| printer.message(line));
+        }
         name_losses(&paths, daemon.as_ref(), printer).await?;
     }
     if !args.yes && !confirm(&files, printer)? {
@@ -53,13 +62,19 @@ pub(crate) async fn run(args: Args, globals: &Globals, printer: &Printer) -> Res
     }
 
     if let Some(daemon) = &daemon {
-        stop(daemon, &paths, printer).await?;
+        stop(daemon, named.filter(|_| !args.yes), &paths, printer).await?;
     }
     autostart::remove_for(&paths)?;
+    if globals.dir.is_some() && !paths.identity().exists() {
+        let told = format!("{} is no state directory of gpuvine", paths.dir.display());
+        return Err(Failure::usage(told).hint("check --dir, or leave it out"));
+    }
+    // Of a link to another disk, only the link is removed.
+    let real_dir = paths.dir.canonicalize().unwrap_or_else(|_| paths.dir.clone());
     remove(&files)?;
     remove_dead_links(Path::new(SHORT_PATHS), &paths.dir);
 
-    name_the_rest(&paths, daemon.as_ref(), printer);
+    name_the_rest(&paths, &real_dir, daemon.as_ref(), printer);
     let removed: Vec<_> = files.iter().map(|file| file.to_string_lossy()).collect();
     printer.value(&serde_json::json!({ "removed": removed }), |_| {
         "uninstalled; remove the program itself with the tool that has installed it".into()
@@ -68,20 +83,42 @@ pub(crate) async fn run(args: Args, globals: &Globals, printer: &Printer) -> Res
 
 /// The daemon of this state directory. Other commands would also use the machine's daemon.
 async fn own_daemon(paths: &Paths) -> Result<Option<Daemon>, Failure> {
+    let own_id = setup::stored_id(paths).ok().flatten().map(|id| id.to_string());
     // Without systemd, `gpuvine start` puts the socket into the state directory.
-    let sockets = [paths.dir.join("gpuvine.sock"), paths.socket.clone()];
-    let Some(socket) = sockets.into_iter().find(|socket| UnixStream::connect(socket).is_ok())
-    else {
-        if store::is_in_use(&paths.dir) {
-            let told = format!("a daemon uses {}, but does not answer", paths.dir.display());
-            let hint = "stop that daemon first: gpuvine --socket PATH leave";
-            return Err(Code::Failed.error(told).hint(hint).into());
+    for socket in [&paths.socket, &paths.dir.join("gpuvine.sock")] {
+        let Some(daemon) = daemon_at(socket).await? else { continue };
+        if own_id.as_ref() == Some(&daemon.node.id) {
+            return Ok(Some(daemon));
         }
+        let (socket, dir) = (socket.display(), paths.dir.display());
+        let told = format!("the daemon at {socket} does not have the state directory {dir}");
+        return Err(Failure::usage(told).hint("name the directory of that daemon with --dir"));
+    }
+    if !store::is_in_use(&paths.dir) {
         return Ok(None);
-    };
+    }
 
+    // The service of the whole machine has that socket, whatever its directory is.
+    let of_machine = daemon_at(Path::new(SYSTEM_SOCKET)).await.ok().flatten();
+    if let Some(daemon) = of_machine.filter(|daemon| own_id.as_ref() == Some(&daemon.node.id)) {
+        return Ok(Some(daemon));
+    }
+    let told = format!("a daemon uses {}, but does not answer", paths.dir.display());
+    let hint = "stop that daemon first: gpuvine --socket PATH leave";
+    Err(Code::Failed.error(told).hint(hint).into())
+}
+
+async fn daemon_at(socket: &Path) -> Result<Option<Daemon>, Failure> {
+    if UnixStream::connect(socket).is_err() {
+        return Ok(None);
+    }
     let client = Client::new(socket);
-    let node = client.nodes().await?.into_iter().find(|node| node.me);
+    let nodes = timeout(ANSWERS_WITHIN, client.nodes()).await.map_err(|_| {
+        let error =
+            Code::NoAnswer.error(format!("the daemon at {} does not answer", socket.display()));
+        error.hint("end its process, and run `gpuvine uninstall` again")
+    })?;
+    let node = nodes?.into_iter().find(|node| node.me);
     let node = node.ok_or_else(|| Code::NotReady.error("the daemon is starting; try again"))?;
     Ok(Some(Daemon { client, node }))
 }
@@ -116,28 +153,32 @@ fn existing_files(paths: &Paths) -> Vec<PathBuf> {
 }
 
 fn is_shared(file: &Path) -> bool {
-    file.parent().is_some_and(machine::is_on_nfs)
+    file.parent().is_some_and(machine::is_on_shared_file_system)
 }
 
-/// Names what exists nowhere else.
+/// Names the jobs, keys and secrets that exist nowhere else.
 async fn name_losses(
     paths: &Paths,
     daemon: Option<&Daemon>,
     printer: &Printer,
 ) -> Result<(), Failure> {
-    if let Some(Daemon { client, node }) = daemon {
-        name_only_copies(node, client, printer).await;
-        let jobs = client.jobs(false).await?;
-        let unended: Vec<_> = jobs.iter().filter(|job| !job.state.is_ended()).collect();
-        if !unended.is_empty() {
-            let names = messages::list(unended.iter().map(|job| &job.name));
-            printer.message(&format!("these jobs have not ended, and may be lost: {names}"));
-        }
+    let mut jobs = Vec::new();
+    if let Some(Daemon { client, .. }) = daemon {
+        jobs = client.jobs(false).await?;
     } else if setup::is_member(paths) {
         printer.message(
             "this machine may have the only copy of some results: `gpuvine start` and \
              `gpuvine disk` list them",
         );
+    }
+    // The daemon of the whole machine stays, but needs the user's records to bring results home.
+    if paths.socket != Path::new(SYSTEM_SOCKET) {
+        jobs.extend(Client::new(SYSTEM_SOCKET).own_jobs().await.unwrap_or_default());
+    }
+    jobs.retain(|job| !job.state.is_ended());
+    if !jobs.is_empty() {
+        let names = messages::list(jobs.iter().map(|job| &job.name));
+        printer.message(&format!("these jobs have not ended, and may be lost: {names}"));
     }
 
     if paths.mesh_key().exists() {
@@ -160,12 +201,25 @@ fn confirm(files: &[PathBuf], printer: &Printer) -> Result<bool, Failure> {
     answer.ok_or_else(|| Failure::usage("to uninstall without a question, add --yes"))
 }
 
-/// A drained daemon gives the jobs that it stores to other servers before it stops.
-async fn stop(daemon: &Daemon, paths: &Paths, printer: &Printer) -> Result<(), Failure> {
+/// A drained daemon gives the jobs that it stores to other servers before it stops. `agreed` names
+/// the files that the user was asked about.
+async fn stop(
+    daemon: &Daemon,
+    agreed: Option<Vec<String>>,
+    paths: &Paths,
+    printer: &Printer,
+) -> Result<(), Failure> {
     let drain = Drain { node: None, drained: true, reason: Some("uninstalled".into()) };
     daemon.client.drain_with_warnings(&drain).await?;
-    // A job may have started while the user read the question.
-    if let Err(refusal) = refuse_running_tasks(paths) {
+    // A job may have started, or even ended, while the user read the question.
+    let mut checked = refuse_running_tasks(paths);
+    if let Some(agreed) = agreed
+        && agreed != only_copies(&daemon.node, &daemon.client).await
+    {
+        let error = Code::Failed.error("the files of jobs on this machine have changed meanwhile");
+        checked = Err(error.hint("run `gpuvine uninstall` again").into());
+    }
+    if let Err(refusal) = checked {
         if daemon.node.state != NodeStatus::Draining {
             daemon.client.drain(&Drain { node: None, drained: false, reason: None }).await?;
         }
@@ -200,10 +254,11 @@ fn remove(files: &[PathBuf]) -> Result<(), Failure> {
 }
 
 /// Says what this command cannot remove.
-fn name_the_rest(paths: &Paths, daemon: Option<&Daemon>, printer: &Printer) {
-    if paths.dir.exists() {
-        let remove = ShellCommand::new("rm").arg("-r").arg(&paths.dir);
-        printer.message(&format!("the directory that you have chosen stays: {remove}"));
+fn name_the_rest(paths: &Paths, real_dir: &Path, daemon: Option<&Daemon>, printer: &Printer) {
+    if real_dir.exists() {
+        let remove = ShellCommand::new("rm").arg("-r").arg(real_dir);
+        let told = "the directory that you have chosen stays, with the node's keys";
+        printer.message(&format!("{told}: {remove}"));
     }
     let shared = files_of_user().into_iter().filter(|file| file.exists() && is_shared(file));
     for file in shared {

@@ -237,6 +237,11 @@ pub(super) fn identity(paths: &Paths) -> Result<Key> {
     Ok(Key::from_seed(&*seed(paths)?))
 }
 
+/// The id of the node, if its state folder has one.
+pub(crate) fn stored_id(paths: &Paths) -> Result<Option<NodeId>> {
+    Ok(secret::read(&paths.identity())?.map(|seed| Key::from_seed(&seed).id()))
+}
+
 pub(super) fn seed(paths: &Paths) -> Result<Secret> {
     // Fails if other users can read it.
     secret::read(&paths.mesh_key())?;

@@ -49,10 +49,20 @@ async fn a_chosen_directory_and_that_of_another_machine_stay() {
     let Some(lan) = lan(1) else { return };
     let alpha = Host::boot(&lan, 0, "alpha").await;
     let chosen = "mkdir data; echo mine > data/notes; echo x | gpuvine secret set TOKEN >&2
-        gpuvine --dir data start --new --gpus none >&2; gpuvine --dir data uninstall --yes >&2
+        gpuvine --dir data start --new --gpus none >&2
+        gpuvine --socket data/gpuvine.sock uninstall --yes 2>&1 | grep -q 'with --dir' || exit 1
+        gpuvine --dir data uninstall --yes >&2
         ! grep -qs 'gpuvine.u[p]' /proc/[0-9]*/cmdline
         crontab -l; cat data/notes .config/gpuvine/secrets/TOKEN";
     assert_eq!(alpha.run_as("ada", chosen).await.trim(), "mine\nx");
+
+    let mistyped = alpha.try_as("ada", "gpuvine --dir .config uninstall --yes").await;
+    assert!(code(&mistyped) == 2 && !text(&mistyped.stderr).contains("rm -r"), "{mistyped:?}");
+
+    let linked = "mkdir -p disk .local/state; ln -s ~/disk .local/state/gpuvine; gpuvine init >&2
+        gpuvine uninstall --yes 2>&1";
+    let told = alpha.run_as("ada", linked).await;
+    assert!(told.contains("with the node's keys: rm -r ") && told.contains("/disk\n"), "{told}");
 
     let foreign = "gpuvine init; printf '3f9c\\nbeta\\n' > .local/state/gpuvine/machine";
     alpha.run_as("ada", foreign).await;
