@@ -233,6 +233,8 @@ pub(crate) struct Planned {
     pub(crate) command: SharedSpec,
     /// Whether it may yet start, and this home has no copy of what it gets then.
     pub(crate) needs_sources: bool,
+    /// Whether a majority of its holders has confirmed that this node is its home.
+    pub(crate) is_confirmed: bool,
     /// Whether a job that it waits for has not ended.
     pub(crate) is_blocked: bool,
     pub(crate) holders: Vec<NodeId>,

@@ -102,7 +102,11 @@ impl EventLoop {
 
     pub(super) fn planned(&self) -> Vec<Planned> {
         let is_meant = |record: &&JobRecord| {
-            let is_own = record.copy_of.is_none() && self.node.replicas().is_home(record.spec.id);
+            let job = record.spec.id;
+            // After a restart, the files stay protected until a majority says who the home is.
+            let may_be_home =
+                self.node.replicas().is_home(job) || !self.node.jobs().is_confirmed(job);
+            let is_own = record.copy_of.is_none() && may_be_home;
             // A laptop that hands a job over may be closed before it could take its list back.
             let holders = &record.holders;
             let stays = holders.is_empty() || holders.all().any(|node| node == self.node.id());
@@ -117,6 +121,7 @@ impl EventLoop {
                 task: record.task(),
                 command: spec.task.clone()?,
                 needs_sources: may_start && record.copied_inputs().is_none(),
+                is_confirmed: self.node.replicas().is_home(spec.id),
                 is_blocked: matches!(self.node.jobs().blocked(spec.id), Some(Blocked::After(_))),
                 holders: record.holders.all().collect(),
             })

@@ -33,7 +33,8 @@ const PAUSE_PER_JOB: Duration = Duration::from_millis(1);
 
 /// While nodes may have a list of the last daemon, so many rounds follow each other quickly,
 /// because those nodes are connected one by one.
-const FIRST_ROUNDS: (u32, Duration) = (30, Duration::from_secs(1));
+const QUICK_ROUNDS: u32 = 30;
+const QUICK_PAUSE: Duration = Duration::from_secs(1);
 
 /// The jobs and shared paths that each job needs, by its id and [`Planned::needs_sources`].
 type Needs = BTreeMap<(JobId, bool), Vec<JobId>>;
@@ -54,21 +55,21 @@ pub(crate) async fn run(streams: Streams, inbox: Inbox, changed: Arc<Notify>) ->
     let to_copy = watch::Sender::default();
     spawn::task(super::inputs::run(streams.clone(), to_copy.subscribe()));
     // This node gets its own lists too, so it knows what the last daemon has told the others.
-    let is_stale = streams.executor.launcher.files.needs.has_any_of(streams.me);
-    let mut quick_rounds = if is_stale { FIRST_ROUNDS.0 } else { 0 };
+    let has_told_before = streams.executor.launcher.files.needs.has_any_of(streams.me);
+    let mut quick_rounds = if has_told_before { QUICK_ROUNDS } else { 0 };
     loop {
         let mut jobs = inbox.ask(Request::Planned).await?;
         of_jobs = needs_of(&jobs, of_jobs).await;
-        jobs.retain(|job| job.needs_sources);
+        jobs.retain(|job| job.needs_sources && job.is_confirmed);
         to_copy.send_replace(jobs.into());
-        if is_stale || !of_jobs.is_empty() || !tellers.is_empty() {
+        if has_told_before || !of_jobs.is_empty() || !tellers.is_empty() {
             let mesh = inbox.ask(Request::Snapshot).await?;
             let up = mesh.nodes.iter().filter(|(_, it)| it.state.is_alive() && it.may_run_tasks);
             let up: BTreeSet<NodeId> = up.map(|(id, _)| *id).chain([streams.me]).collect();
             tellers.retain(|node, _| mesh.nodes.contains_key(node));
             for node in &up {
                 tellers.entry(*node).or_insert_with(|| {
-                    let told = (!is_stale).then(Arc::default);
+                    let told = (!has_told_before).then(Arc::default);
                     let teller =
                         tell(*node, told, rounds.subscribe(), streams.clone(), places.clone());
                     AbortOnDropHandle::new(spawn::task(teller))
@@ -79,7 +80,7 @@ pub(crate) async fn run(streams: Streams, inbox: Inbox, changed: Arc<Notify>) ->
         }
         let [nodes, jobs] = [tellers.len().max(1), of_jobs.len()].map(|count| count as u32);
         tokio::time::sleep((PAUSE_PER_NODE * nodes + PAUSE_PER_JOB * jobs).min(CHECK_EVERY)).await;
-        let pause = if quick_rounds > 0 { FIRST_ROUNDS.1 } else { CHECK_EVERY };
+        let pause = if quick_rounds > 0 { QUICK_PAUSE } else { CHECK_EVERY };
         quick_rounds = quick_rounds.saturating_sub(1);
         let _ = timeout(pause, changed.notified()).await;
     }

@@ -95,6 +95,34 @@ async fn clean_keeps_delivered_results_while_a_waiting_job_needs_them() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
+async fn a_home_that_has_restarted_alone_keeps_the_results_that_its_job_needs() {
+    let mesh =
+        crate::support::mesh(&["alpha", "beta", "home"].map(|name| (name, super::GPUS))).await;
+    let mut desk = Desk { folder: crate::files::project(&mesh, "project", &[("code", "")]), mesh };
+    desk.run(&format!(
+        "gpuvine submit -J a -H --node home --out data {PREPARE}
+        gpuvine submit -J b -H --after a --out y -- cp data/x y
+        gpuvine release a; gpuvine wait a
+        until gpuvine disk | grep -q ' delivered, a job needs them'; do sleep 0.1; done"
+    ))
+    .await;
+    for node in &mut desk.mesh.nodes {
+        node.kill().await.unwrap();
+    }
+
+    desk.mesh.nodes[2].start(None).await.unwrap();
+    desk.run("gpuvine clean || :").await;
+
+    for other in [0, 1] {
+        desk.mesh.nodes[other].start(None).await.unwrap();
+    }
+    desk.run("gpuvine release b; gpuvine wait b").await;
+    assert_eq!(desk.run("cat y").await, "new\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 async fn files_that_a_mistyped_out_has_missed_are_named_and_can_be_pulled() {
     let desk = Desk::new(&[]).await;
     let write = "-- sh -c 'mkdir -p outputs runs; echo 1 >outputs/x; echo 2 >runs/y'";
