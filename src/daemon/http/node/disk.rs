@@ -2,7 +2,7 @@
 //! homes of the jobs, which may be gone.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use axum::extract::{ConnectInfo, Path, State};
 use axum::http;
@@ -28,16 +28,24 @@ use crate::daemon::http::{Api, Peer, User, no_such_path};
 use crate::daemon::inbox::Request;
 use crate::daemon::parameters::Checked;
 use crate::daemon::watch::members_api::{self, MemberError};
+use crate::fs::permits::Permits;
+use crate::model::backoff::Backoff;
 use crate::model::folder::FolderOf;
 use crate::model::id::{JobId, NodeId};
 use crate::model::time::Duration;
 use crate::runtime::task_of;
+use crate::spawn;
 
 /// How long a node may take: for a brief list, for an answer from its memory, and for reading or
 /// removing folders.
 const BRIEF_WITHIN: Duration = Duration::from_millis(300);
 const TOLD_WITHIN: Duration = Duration::from_secs(5);
 const DONE_WITHIN: Duration = Duration::from_mins(5);
+
+/// When a confirmation is repeated, which ends after about a day, and how many may wait for that.
+const REPEAT_AFTER: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(5));
+const REPEATS: u32 = 300;
+static REPEATING: LazyLock<Permits> = LazyLock::new(|| Permits::new(256));
 
 /// Nodes that are asked at once, and the open orders of one node.
 const AT_ONCE: usize = 64;
@@ -204,12 +212,34 @@ pub(in crate::daemon::http) async fn delivered(
         api.deliveries.retry(task.job);
     }
     let [up, _] = api.nodes_with_disks(delivered.node.clone()).await?;
-    let (api, peer, order) = (&api, &peer, &Order::Delivered(delivered));
+    let (api, peer, delivered) = (&api, &peer, &delivered);
     let tell = |node: NodeRef| async move {
-        _ = api.order::<()>(peer, node.id, order.clone(), TOLD_WITHIN).await;
+        let order = Order::Delivered(delivered.clone());
+        if api.order::<()>(peer, node.id, order, TOLD_WITHIN).await.is_err() {
+            spawn::task(repeat(api.clone(), peer.clone(), node.id, delivered.clone()));
+        }
     };
     stream::iter(up).for_each_concurrent(AT_ONCE, tell).await;
     Ok(Json(json!({})))
+}
+
+/// Repeats a confirmation that a node has missed, for example during a restart. Otherwise that node
+/// would keep the results for ever.
+async fn repeat(api: Api, peer: Peer, node: NodeId, delivered: Delivered) -> Option<()> {
+    let _place = REPEATING.try_take()?;
+    // An id of no job is that of a shared path, which may get new files meanwhile.
+    for id in &delivered.ids {
+        let prefix = task_of(id).map_or_else(|| id.clone(), |task| task.job.to_string());
+        api.ask(|reply| Request::Job { prefix, reply }).await.ok()?.ok()?;
+    }
+    for tries in 0..REPEATS {
+        tokio::time::sleep(REPEAT_AFTER.wait(tries)).await;
+        let order = Order::Delivered(delivered.clone());
+        if api.order::<()>(&peer, node, order, TOLD_WITHIN).await.is_ok() {
+            break;
+        }
+    }
+    Some(())
 }
 
 #[derive(Debug, Deserialize)]
