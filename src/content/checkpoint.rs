@@ -49,9 +49,10 @@ pub(crate) fn is_of_training(file: &[u8]) -> bool {
 /// model and its optimizer.
 pub(super) fn is_torn(files: &[Overwritten<'_>]) -> bool {
     let parts = files.iter().filter(|file| {
+        let is_piece = is_shard(file.path) || split_model(file.path).is_some();
         (is_state(file.path) || is_of_training(file.path))
             && !has_word(file.path, OCCASIONAL_WORDS)
-            && (!is_numbered(file.path) || is_shard(file.path) && step_of(file.path).is_none())
+            && (!is_numbered(file.path) || is_piece && step_of(file.path).is_none())
     });
     let parts: Vec<_> = parts.take(COMPARED_MAX).collect();
 
@@ -59,8 +60,10 @@ pub(super) fn is_torn(files: &[Overwritten<'_>]) -> bool {
         let delay = old.before.saturating_sub(new.before);
         // A file that has followed the other one last time is much older this time.
         let has_turned = delay > 0 && new.now.saturating_sub(old.now) / 3 > delay.max(SECOND / 3);
+        let are_of_one_model =
+            || split_model(old.path).is_some_and(|model| split_model(new.path) == Some(model));
         delay.saturating_abs() <= FILLED_WITHIN_SECS * SECOND
-            && (is_of_training(old.path) || is_of_training(new.path))
+            && (is_of_training(old.path) || is_of_training(new.path) || are_of_one_model())
             && (old.now == old.before || has_turned)
     };
     let mut written = parts.iter().filter(|file| file.now != file.before);
@@ -112,6 +115,15 @@ pub(super) fn is_shard(path: &[u8]) -> bool {
     is_numbered(path) && words(path).any(|word| SHARD_WORDS.contains(&word))
 }
 
+/// For a name such as `model-00001-of-00002.safetensors`, the texts before and after the first
+/// number. They are the same for all files of that model.
+pub(super) fn split_model(file: &[u8]) -> Option<(&str, &str)> {
+    let (start, end) = str::from_utf8(split(file).1).ok()?.rsplit_once("-of-")?;
+    let is_digit = |letter: char| letter.is_ascii_digit();
+    (start.ends_with(is_digit) && end.starts_with(is_digit))
+        .then(|| (start.trim_end_matches(is_digit), end))
+}
+
 /// Whether a name is that of a saved model, optimizer or shard. Such a file is of no use beside
 /// the files of another save.
 pub(crate) fn is_state(file: &[u8]) -> bool {
@@ -160,6 +172,10 @@ mod tests {
             (("last.pt", 0, 60), ("ema.pt", 1, 1), false),
             (("model.pt", 0, 60), ("best_optimizer.pt", 1, 1), false),
             (("model.pt", 0, 60), ("optimizer-3.pt", 1, 1), false),
+            (("model-1-of-2.bin", 0, 60), ("model-2-of-2.bin", 1, 1), true),
+            (("model-1-of-2.bin", 0, 60), ("model-2-of-2.bin", 1, 61), false),
+            (("model-1-of-2.bin", 0, 60), ("model-3-of-3.bin", 1, 1), false),
+            (("model-2-of-2.safetensors", 0, 60), ("optimizer.pt", 1, 1), true),
         ] {
             let files = [first, second].map(|(path, before, now)| Overwritten {
                 path: path.as_bytes(),

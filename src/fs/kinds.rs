@@ -100,6 +100,11 @@ pub(crate) fn is_code(path: &[u8]) -> bool {
     is_list || is_among(extension(path), SOURCES) || is_among(name, RECIPES)
 }
 
+/// Whether a file is an archive of code, which may contain any other file.
+pub(crate) fn is_package(path: &[u8]) -> bool {
+    is_among(extension(path), "a egg jar whl")
+}
+
 /// Whether Python, gpuvine or another tool has written the file or folder with this name for its
 /// own use. It is a result only if `--out` names it.
 pub(crate) fn is_tool_cache(name: &[u8]) -> bool {

@@ -13,7 +13,9 @@ use parking_lot::Mutex;
 use rustix::fs::{AtFlags, renameat, unlinkat};
 
 use super::{Destination, exists, explain};
-use crate::content::checkpoint::{LARGE_FILE, folder_of, is_numbered, is_shard, is_state, is_step};
+use crate::content::checkpoint::{
+    LARGE_FILE, folder_of, is_numbered, is_shard, is_state, is_step, split_model,
+};
 use crate::fs::below::open_file_below;
 use crate::model::files::{Entry, Manifest, join, split};
 
@@ -73,8 +75,9 @@ impl Destination {
             if let Some(folder) = self.group_of(path) {
                 let group = groups.entry(folder.to_vec()).or_default();
                 group.expected += 1;
-                group.has_state |= is_state(path) && !is_numbered(path);
-                group.has_shards |= is_shard(path);
+                let is_split = split_model(path).is_some();
+                group.has_state |= is_state(path) && (!is_numbered(path) || is_split);
+                group.has_shards |= is_shard(path) || is_split && is_state(path);
                 group.replaces_files = group.replaces_files || self.look(path).is_some();
             }
         }

@@ -8,7 +8,7 @@ use serde_bytes::ByteBuf;
 use super::{Fetched, LISTED_BYTES_MAX, Origin};
 use crate::client::task_files::TaskFiles;
 use crate::content::Destination;
-use crate::fs::kinds::is_code;
+use crate::fs::kinds::{is_code, is_package};
 use crate::model::compat::reasons::Omission;
 use crate::model::files::FileHash;
 use crate::model::results::Wanted;
@@ -52,7 +52,7 @@ pub(super) fn deletions(
     if !kept.is_empty() {
         let is_rotated = destination.is_rotated();
         // A job may rename its result to a name of source code, but it packs none into such a file.
-        let keeps_only_code = kept.iter().all(|(path, _)| is_code(path));
+        let keeps_only_code = kept.iter().all(|(path, _)| is_code(path) && !is_package(path));
         let kept_files = kept.iter().filter_map(|(path, _)| latest.find(path));
         let kept_contents: BTreeSet<_> =
             kept_files.filter_map(|file| file.kind.content()).collect();
