@@ -123,7 +123,8 @@ async fn wait_and_tell(
     let is_good = |job: &JobView| job.state == JobStatus::Succeeded && !lacks_results(job);
     Ok(match jobs.as_slice() {
         jobs if !is_complete && jobs.iter().all(is_good) => Exit::Failed,
-        [job] if job.state == JobStatus::Succeeded && lacks_results(job) => Exit::Failed,
+        // A cancelled job may have saved its results, and exited with 0.
+        [job] if Exit::of(job) == Exit::Task(0) && lacks_results(job) => Exit::Failed,
         [job] => Exit::of(job),
         jobs if jobs.iter().all(is_good) => Exit::Done,
         _ => Exit::Failed,

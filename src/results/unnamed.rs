@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::account::Account;
 use super::arrival::Arrival;
-use super::indexes::account_of;
+use super::indexes::{account_of, index_with};
 use super::rebuild::account_from_node;
 use super::scope::{Reason, Scope};
 use super::wanted::has_results;
@@ -64,7 +64,8 @@ async fn describe(
         );
     }
     let account = account_of(&job.id);
-    let is_index_lost = account.is_none() && Submission::read(&job.id).is_some();
+    let is_index_lost =
+        account.is_none() && index_with(&job).is_none() && Submission::read(&job.id).is_some();
     let infers_all = job.details.infers_results;
     if is_index_lost && infers_all && Arrival::of(&job, None) == Arrival::Ended {
         let account = timeout(NAMED_WITHIN / 2, account_from_node(client, &job, Scope::Agreed));
