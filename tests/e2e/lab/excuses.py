@@ -223,6 +223,9 @@ TABLE = {
     "job is not handed over yet": Excuse(
         COMMAND, "^attach: .*belongs to a running", lambda claim: not claim.job.has_no_window
     ),
+    "only its closed laptop knows the job": Excuse(
+        COMMAND, r"cannot find job `\w+`: \w+ does not answer", after_step("close")
+    ),
     "input cannot be repeated": Excuse(
         COMMAND, "^requeue: .*is not detached", lambda claim: claim.job.step.command == "run"
     ),
