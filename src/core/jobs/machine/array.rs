@@ -294,16 +294,16 @@ impl Jobs {
         let has_run = progress.started.is_some() || progress.succeeded > 0;
         let has_failed = progress.failed > 0 && !entry.record.cancelled;
         let is_called_off = progress.rejection.is_none() && !has_run && !has_failed;
-        let state = match (&progress.rejection, progress.started) {
-            (Some(why), _) if !has_run => JobState::Rejected { why: why.clone(), at },
-            _ if is_called_off => JobState::Rejected { why: Rejection::Cancelled, at },
-            (rejection, started) => {
+        let state = match &progress.rejection {
+            Some(why) if !has_run => JobState::Rejected { why: why.clone(), at },
+            None if is_called_off => JobState::Rejected { why: Rejection::Cancelled, at },
+            rejection => {
                 let least = match rejection {
                     Some(_) => 1,
                     None if progress.cancelled > 0 => CANCELLED,
                     None => 0,
                 };
-                let code = progress.exit_code.max(least);
+                let (code, started) = (progress.exit_code.max(least), progress.started);
                 JobState::Ended { outcome: Outcome::Exited { code }, place: None, started, at }
             }
         };
