@@ -91,6 +91,8 @@ pub(super) struct Others {
 pub(super) struct EarlierStage {
     /// The job that a user would name in `--after`.
     pub(super) job: String,
+    /// The ids of that job and of the paths that it has shared.
+    pub(super) ids: Vec<String>,
     /// Its `--out` and its `--data`, as patterns from the top of the project.
     pub(super) results: Vec<String>,
     pub(super) data: Vec<String>,
@@ -174,6 +176,7 @@ impl StartFiles {
         let since = stages.iter().filter_map(|it| it.submitted).min();
         let mut inherited = since.and_then(|since| Inherited::new(&patterns, folder, since, max));
         if let Some(inherited) = &mut inherited {
+            inherited.awaited = stages.iter().flat_map(|stage| stage.ids.clone()).collect();
             inherited.is_indexed =
                 stages.iter().all(|stage| stage.is_indexed || stage.results.is_empty());
         }

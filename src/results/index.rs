@@ -176,12 +176,10 @@ impl ResultIndex {
         self.read(|known| known.job(id).is_some() && known.files.len() < KEPT_FILES)
     }
 
-    /// The paths of all results that have arrived.
-    pub(super) fn delivered(&self) -> BTreeSet<Vec<u8>> {
-        self.read(|known| {
-            let files = known.files.iter().filter(|(_, (_, common))| common.content.is_some());
-            files.map(|(path, _)| path.to_vec()).collect()
-        })
+    /// The last result that has arrived at a path, unless a job has deleted it.
+    pub(super) fn result_at(&self, path: &[u8]) -> Option<Common> {
+        let last = self.read(|known| Some(known.files.get(Bytes::new(path))?.1.clone()));
+        last.filter(|common| common.content.is_some())
     }
 
     /// The files that have arrived in a folder, or in those below it.

@@ -19,6 +19,7 @@ use crate::best_effort;
 use crate::client::StateFolder;
 use crate::content::hash;
 use crate::fs::stamp::Stamp;
+use crate::model::id::whole_job;
 use crate::model::pipeline::SharedPath;
 
 /// A new project may be a copy of one of so many projects that have had jobs last.
@@ -46,12 +47,20 @@ pub(crate) fn open(path: PathBuf) -> ResultIndex {
     OPEN.lock().entry(path.clone()).or_insert_with(|| ResultIndex::at(path)).clone()
 }
 
-/// The paths of all that has come to a project from jobs and shared paths. Blocks.
-pub(crate) fn delivered_to(root: &Path) -> BTreeSet<Vec<u8>> {
-    KINDS.iter().flat_map(|of| of(root).delivered()).collect()
+/// Tells which paths of a project have a result. An edited result counts only if it has come from
+/// one of these jobs or shared paths, because the user may have put private text into it. Blocks.
+pub(crate) fn results_in(root: &Path, awaited: &BTreeSet<String>) -> impl Fn(&[u8]) -> bool {
+    let indexes = KINDS.map(|of| of(root));
+    move |path| {
+        let file = root.join(OsStr::from_bytes(path));
+        indexes.iter().filter_map(|index| index.result_at(path)).any(|result| {
+            awaited.contains(whole_job(&result.job))
+                || file.symlink_metadata().is_ok_and(|it| result.is_at(&file, Stamp::from(&it)))
+        })
+    }
 }
 
-/// Whether [`delivered_to`] has all that has come from a job and its shared paths. Blocks.
+/// Whether [`results_in`] knows all that has come from a job and its shared paths. Blocks.
 pub(crate) fn lists_all_of(root: &Path, job: &str, shared: &[SharedPath]) -> bool {
     let is_listed = |path: &SharedPath| shared_index_of(root).lists_all_of(&path.id.to_string());
     index_of(root).lists_all_of(job) && shared.iter().all(is_listed)
@@ -110,7 +119,8 @@ pub(crate) fn start_index(root: &Path) {
         for (path, common) in open(other).larger_than(0) {
             let file = root.join(OsStr::from_bytes(&path));
             let Ok(stamp) = file.metadata().map(|found| Stamp::from(&found)) else { continue };
-            let common = Common { stamp: None, is_outdated: false, ..common };
+            // The file may be the user's own input, which only equals a result of another project.
+            let common = Common { stamp: None, is_outdated: false, is_unasked: false, ..common };
             if !copied.contains_key(&path) && common.is_at(&file, stamp) {
                 copied.insert(path, Common { stamp: Some(stamp.version()), ..common });
             }

@@ -19,6 +19,8 @@ const FILE_IS_MISSING: [&str; 6] =
 /// What start-up code prints if it expects the variables of `srun`.
 const EXPECTS_SRUN: [&str; 2] = ["KeyError: 'SLURM_N", "MASTER_ADDR expected"];
 
+const EARLIER_RESULT: &str = "a result of an earlier job";
+
 /// `None` if the output of the job names nothing that this machine has.
 pub(crate) fn hint(job: &JobView, output: &str) -> Option<String> {
     if job.state != JobStatus::Failed || job.exit_code.is_none() || job.array.is_some() {
@@ -47,10 +49,14 @@ pub(crate) fn hint(job: &JobView, output: &str) -> Option<String> {
     }
     let (path, why) = missing_path(output, &project)?;
     let shown = path.strip_prefix(directory).unwrap_or(&path);
+    let rerun = match why == EARLIER_RESULT {
+        // The job may go on writing it, and `--data` would discard that.
+        true => rerun.literal("--auto"),
+        false => rerun.literal("--data").arg(shown),
+    };
+    let shown = shown.display();
     Some(printable(&format!(
-        "{} is on this machine, but was not sent ({why}); to send it: {}",
-        shown.display(),
-        rerun.literal("--data").arg(shown)
+        "{shown} is on this machine, but was not sent ({why}); to send it: {rerun}"
     )))
 }
 
@@ -121,7 +127,7 @@ fn missing_path(output: &str, project: &Project) -> Option<(PathBuf, String)> {
         let inside =
             path.strip_prefix(&project.root).unwrap_or(&path).as_os_str().as_encoded_bytes();
         if unasked.keys().any(|file| is_in_or_at(file, inside)) {
-            return Some((path, "a result of an earlier job".into()));
+            return Some((path, EARLIER_RESULT.into()));
         } else if let Some(entry) = scan.left_out.iter().find(|entry| path.starts_with(&entry.at)) {
             if entry.is_ignored_by_git() || entry.at.is_symlink() {
                 return Some((entry.at.clone(), entry.why.clone()));

@@ -153,6 +153,7 @@ impl Stages {
         };
         let files = EarlierStage {
             job: job.id.clone(),
+            ids: ids.clone(),
             results: patterns_of(job, root, folder),
             data: option_values(job, "--data=")
                 .flat_map(|value| pattern(value, root, folder))

@@ -33,7 +33,7 @@ pub(crate) struct Recent {
     pub(crate) ended: BTreeSet<String>,
     /// The downloads that the new job gets anyway, because it waits for their jobs.
     pub(crate) inherited: BTreeSet<Vec<u8>>,
-    /// Those jobs.
+    /// The jobs that the new job waits for, also through other jobs.
     awaited: BTreeSet<String>,
 }
 

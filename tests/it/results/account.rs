@@ -160,6 +160,83 @@ async fn a_result_stays_here_if_the_job_has_renamed_it_to_source_code() {
 }
 
 #[deadline::test]
+async fn a_result_stays_here_if_the_job_has_packed_it_into_a_wheel() {
+    let script = "echo 1 > draft.txt
+        until [ -e go ]; do sleep 0.1; done; tar -cf model.whl draft.txt; rm draft.txt";
+    let desk = Desk::new(&[("train.sh", script)]).await;
+    let run = "gpuvine submit -J a --auto sh train.sh; until [ -e draft.txt ]; do sleep 0.1; done
+        gpuvine cp train.sh a:go; gpuvine wait a";
+    desk.prints(run, &["left on the node: model.whl"]).await;
+    assert_eq!(desk.run("ls *.txt").await, "draft.txt\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn an_input_is_sent_although_it_equals_a_result_of_another_project() {
+    let desk = Desk::new(&[]).await;
+    let jobs = "gpuvine run -q sh -c 'echo cat > labels.txt'
+        mkdir ../other; cd ../other; echo cat > labels.txt; gpuvine run -q cat labels.txt";
+    assert_eq!(desk.run(jobs).await, "cat\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn wait_does_not_offer_the_files_of_a_plain_job_that_have_arrived() {
+    let desk = Desk::new(&[]).await;
+    let told = desk.run("submit -J a sh -c 'echo 1 > r.csv'; gpuvine wait a; cat r.csv").await;
+    assert!(told.contains("received 1 file") && !told.contains("gpuvine pull"), "{told}");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_failed_job_does_not_mix_the_files_of_a_split_model() {
+    let desk = Desk::new(&[]).await;
+    let jobs = "mkdir runs; for n in 1 2; do echo old > runs/model-$n-of-2.safetensors; done
+        fails gpuvine run -q --out runs sh -c 'echo new > runs/model-1-of-2.safetensors; exit 1'";
+    desk.run(jobs).await;
+    assert_eq!(desk.run("cat runs/*.safetensors runs/*.job-*").await, "old\nold\nnew\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+/// The job `a` saves when its `run` is killed, and exits with 0. Nothing downloads its results.
+const ABANDON: &str = r#"mkfifo ../out
+    gpuvine run -q -J a --out runs sh -c "trap 'mkdir runs; echo 1 > runs/x; exit 0' TERM
+        echo; sleep 600 & wait" > ../out &
+    read started < ../out; kill -9 $!"#;
+
+#[deadline::test]
+async fn wait_fails_without_the_results_of_a_cancelled_job_that_has_exited_with_0() {
+    let desk = Desk::new(&[]).await;
+    desk.run(ABANDON).await;
+    desk.prints("fails gpuvine wait a", &["cancelled: exit code 0", "gpuvine pull"]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_node_hears_after_its_restart_that_results_have_arrived() {
+    if lacks("curl") {
+        return;
+    }
+    let mut desk = Desk::new(&[]).await;
+    desk.run(ABANDON).await;
+    let id = desk.run("gpuvine wait a 2>/dev/null | cut -d ' ' -f 1").await;
+    desk.prints("gpuvine disk", &["undelivered"]).await;
+    desk.mesh.nodes[0].kill().await.unwrap();
+
+    let confirmation = serde_json::json!({ "ids": [id.trim()], "node": "alpha" });
+    desk.run(&format!(
+        "curl -sf --unix-socket $GPUVINE_DIR/gpuvine.sock -d '{confirmation}' \
+         localhost/v1/disk/delivered"
+    ))
+    .await;
+
+    desk.mesh.nodes[0].start(None).await.unwrap();
+    desk.run("until gpuvine disk | grep -q ' delivered'; do sleep 0.1; done").await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 async fn a_downloaded_program_follows_its_renaming_and_a_new_one_stays_on_its_node() {
     let script = "mv bin/old bin/new; echo other > bin/other; chmod +x bin/other";
     let desk = Desk::new(&[("make.sh", "mkdir bin; echo 1 > bin/old; chmod +x bin/old")]).await;
@@ -189,6 +266,18 @@ async fn a_daemon_whose_directory_is_relative_downloads_results() {
         trap 'gpuvine leave; wait' EXIT; until gpuvine status; do sleep 0.1; done
         cd project; submit -J a --out model touch model; gpuvine wait a; test -e model";
     desk.run(script).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn an_ignored_result_that_the_user_has_edited_follows_only_its_own_job() {
+    let desk = Desk::new(&[(".gpuvineignore", "*.json\n")]).await;
+    let jobs = "gpuvine run -q -J old --out . sh -c 'echo template > login.json'
+        echo private > login.json
+        gpuvine run -q -J new --out . sh -c 'echo 1 > result.json'; echo edited > result.json";
+    desk.run(jobs).await;
+    let next = "gpuvine run -q --after new sh -c 'cat *.json' 2>/dev/null";
+    assert_eq!(desk.run(next).await, "edited\n");
     desk.mesh.stop().await.unwrap();
 }
 

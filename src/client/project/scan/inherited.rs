@@ -20,6 +20,8 @@ use crate::model::time::WallTime;
 pub(in crate::client) struct Inherited {
     /// Their `--out` paths. One selection takes only so many.
     groups: Vec<Earlier>,
+    /// The ids of these jobs, and of the paths that they have shared.
+    pub(in crate::client) awaited: BTreeSet<String>,
     /// Whether the indexes of the project list all results of these jobs. They lack the jobs of
     /// 0.3, and the shared paths of 0.4.
     pub(in crate::client) is_indexed: bool,
@@ -34,12 +36,6 @@ pub(in crate::client) struct Inherited {
 pub(in crate::client) struct Patterns<'a> {
     pub(in crate::client) typed: BTreeSet<&'a String>,
     pub(in crate::client) inferred: BTreeSet<&'a String>,
-}
-
-/// Whether files are not sent that have changed since the submission of those jobs.
-enum Unsent {
-    NewFiles,
-    NoNewFile,
 }
 
 impl Inherited {
@@ -61,20 +57,21 @@ impl Inherited {
         let patterns = typed.union(inferred);
         let named: Vec<_> = patterns.map(|path| if path.is_empty() { "." } else { path }).collect();
         let named = shorten(printable(&named.join(", ")), 200);
-        (!groups.is_empty()).then_some(Self { groups, is_indexed: false, since, named })
+        let awaited = BTreeSet::new();
+        (!groups.is_empty()).then_some(Self { groups, awaited, is_indexed: false, since, named })
     }
 
     /// Adds the results to a scan, of which `own` has chosen the job's own `--out` paths. Returns a
-    /// warning if they cannot be sent. `delivered` has the paths of the results in the index.
+    /// warning if they cannot be sent. `is_delivered` says whether a path has a result.
     pub(in crate::client) fn add_to(
         &self,
-        delivered: &BTreeSet<Vec<u8>>,
+        is_delivered: &dyn Fn(&[u8]) -> bool,
         scan: &mut Scan,
         (root, data): (&Path, &[&Path]),
         own: Option<&Earlier>,
     ) -> Option<String> {
-        let add = |group| match self.add_group(group, delivered, scan, (root, data), own) {
-            Ok(Unsent::NewFiles) if !self.is_indexed => {
+        let add = |group| match self.add_group(group, is_delivered, scan, (root, data), own) {
+            Ok(may_lack_result) if may_lack_result && !self.is_indexed => {
                 Some("this machine has no list of those results; send them with --data".into())
             }
             added => added.err(),
@@ -86,15 +83,16 @@ impl Inherited {
         ))
     }
 
-    /// After an error, the scan is unchanged.
+    /// Returns whether a file is left out that is new enough to be a result. After an error, the
+    /// scan is unchanged.
     fn add_group(
         &self,
         group: &Earlier,
-        delivered: &BTreeSet<Vec<u8>>,
+        is_delivered: &dyn Fn(&[u8]) -> bool,
         scan: &mut Scan,
         (root, data): (&Path, &[&Path]),
         own: Option<&Earlier>,
-    ) -> Result<Unsent, String> {
+    ) -> Result<bool, String> {
         let mut all = list_project(root, data, Some(group)).map_err(|error| error.error.message)?;
         all.choose(root, Some(group));
         if all.results.are_too_many {
@@ -104,7 +102,7 @@ impl Inherited {
             // The index has no folders. A folder by itself reveals nothing but its name.
             let is_result = match found.what {
                 What::Folder => self.is_new(found) && (!group.is_inferred || is_empty(found, root)),
-                _ => delivered.contains(&found.path),
+                _ => is_delivered(&found.path),
             };
             // The user's own files stay out where the user has asked for that, and in a path that
             // nobody has named, because they may be private.
@@ -159,7 +157,7 @@ impl Inherited {
             }
         }
         scan.results.inherited.extend(files);
-        Ok(if may_lack_result { Unsent::NewFiles } else { Unsent::NoNewFile })
+        Ok(may_lack_result)
     }
 
     /// Some file systems keep only whole seconds.
@@ -206,10 +204,10 @@ mod tests {
         let patterns = Patterns { typed: [&out].into(), ..Patterns::default() };
         let mut inherited = Inherited::new(&patterns, "".as_ref(), WallTime(0), Some(max)).unwrap();
         inherited.is_indexed = results.is_some();
-        let delivered =
-            results.into_iter().flatten().map(|path| path.as_bytes().to_vec()).collect();
+        let is_delivered =
+            |path: &[u8]| results.into_iter().flatten().any(|it| it.as_bytes() == path);
         let mut found = scan(root, &[], own).unwrap();
-        let warning = inherited.add_to(&delivered, &mut found, (root, &[]), own);
+        let warning = inherited.add_to(&is_delivered, &mut found, (root, &[]), own);
         let files = found.found.iter().filter(|it| it.stamp().is_some());
         (files.map(|it| str::from_utf8(&it.path).unwrap()).collect::<Vec<_>>().join(" "), warning)
     }
