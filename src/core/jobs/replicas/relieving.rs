@@ -63,12 +63,15 @@ impl Replicas {
         let later = self.held.latest(job).filter(|it| replica.ended && it.epoch > replica.epoch);
         let (ballot, replica) =
             later.map_or((ballot, replica), |later| (Ballot { node: later.home, ..ballot }, later));
+        let is_end_of_retired = replica.ended && self.retiring.has(replica.home);
         let wished = match self.entries.get(&job) {
             None if replica.home == from && replica.is_handed_over() => {
                 self.relieve(job, now, out);
                 return;
             }
             None => 0,
+            // The home has ended the job while this node tried to relieve it, and may have left.
+            Some(entry) if entry.role != Role::Home && is_end_of_retired => 0,
             Some(entry) if entry.role != Role::Home => return,
             Some(entry) if entry.is_busy() || wishes.iter().any(|(it, _)| *it > entry.wished) => {
                 // The submitter gets the record when it is written.
