@@ -150,7 +150,9 @@ impl<'a> Victims<'a> {
         let mut this = Self { queue, all, by_task, gained, lost, distrusted };
         for (index, tasks) in jobs.into_values().enumerate() {
             let (node, first) = (tasks[0].0.node, tasks[0].1);
-            let (user, started) = (user_of(first), running.get(node, first));
+            let started = running.get(node, first);
+            // A node may not know the user. An array would then preempt its own elements for ever.
+            let user = started.map_or_else(|| user_of(first), |it| (it.user.0, it.user.1.as_str()));
             this.by_task.extend(tasks.iter().map(|(on, it)| ((on.node, it.attempt_id()), index)));
             let is_told = |(on, it): &(&Report, &LeaseView)| {
                 it.terms().gives_way || running.is_asked((on.node, it.attempt_id()), clocks.0)
