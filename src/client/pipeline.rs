@@ -282,6 +282,7 @@ impl Planner<'_> {
         self.upload.start.check_continues(continues)?;
         submit.node = Some(node.id.clone());
         let jobs = client.jobs(false).await?;
+        kept().try_for_each(|record| self.refuse_if_it_moves(record, &jobs))?;
         let mut all = Vec::new();
         for (wish, joined) in wishes.iter().zip(joined) {
             let record = match joined.filter(stays) {
@@ -307,6 +308,24 @@ impl Planner<'_> {
             }
         }
         Ok(all)
+    }
+
+    /// A job that waits for the present version of a service takes the path when an update ends
+    /// that version. The new version would go on with a second copy.
+    fn refuse_if_it_moves(&self, record: &Record, jobs: &[JobView]) -> Result<(), Error> {
+        if !self.upload.start.continues(record.shared.id) {
+            return Ok(());
+        }
+        let all = self.others.registry.all()?;
+        let id = record.shared.id.to_string();
+        let later = all.iter().filter(|it| !it.is_fresh && it.after.contains(&id));
+        let Some(job) = later.flat_map(|it| it.users(jobs)).next() else { return Ok(()) };
+        let (path, node) = (paths::shown(&record.shared), printable(&record.shared.node_name));
+        let told = format!(
+            "the service keeps its data in {path} on {node}, and job {} waits to move that data",
+            job.id
+        );
+        Err(Error::usage(told).hint("first cancel that job, or stop the service"))
     }
 
     /// Begins to share a path on a node. If that is in use, it moves when those jobs have ended.

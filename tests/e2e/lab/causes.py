@@ -114,7 +114,14 @@ def update_lacks_data(claim):
     ]
     # The data would be that of a job which the new version waits for.
     is_replaced = keepers and any(claim.places & other.named for other in job.awaited)
-    return not job.is_fresh and (is_replaced or any(map(cannot_continue, keepers)))
+    # A job that needs the data on another server waits for the end of the present version.
+    is_awaited = any(
+        not other.lineage and claim.places & other.named and other.typed_at > version.typed_at
+        for version in keepers
+        for other in claim.earlier_jobs
+        if other.servers != version.servers
+    )
+    return not job.is_fresh and (is_replaced or is_awaited or any(map(cannot_continue, keepers)))
 
 
 def results_were_given_up(claim):

@@ -18,6 +18,7 @@ import results.playing
 import waiting
 from commands import COMMANDS
 from lab import Lab
+from machines import DISK
 from plan import SERVERS, USERS, Step
 from rules import RULES
 
@@ -65,7 +66,9 @@ def lab_for(root, plan, steps):
     roles = {step.machine: step.target for step in steps if step.command == "roles"}
     is_crowded = any(COMMANDS[step.command].is_crowded for step in steps)
     has_two_servers = SERVERS[1] in plan or "--nodes" in plan
-    lab = Lab(root, SERVERS if has_two_servers else SERVERS[:1], days, roles, is_crowded)
+    # Each element of an array has a copy of all earlier results, which could fill the small disk.
+    disk = DISK if "flood" in plan else 2 * DISK
+    lab = Lab(root, SERVERS if has_two_servers else SERVERS[:1], days, roles, is_crowded, disk)
     if SERVERS[1] in plan:
         lab.machines.program.with_name("always-direct").touch()
     return lab

@@ -97,7 +97,8 @@ impl Lab {
         let (program, root) = (program().path, self.mesh.root().display());
         let on = format!(
             "program='{}'
-            on() {{ state='{root}'/$1; shift; XDG_CACHE_HOME=$state.cache XDG_STATE_HOME=$state.user \
+            on() {{ state='{root}'/$1; shift
+            XDG_CACHE_HOME=$state.cache XDG_STATE_HOME=$state.user \
              XDG_CONFIG_HOME=$state.config \"$program\" --dir \"$state\" \"$@\"; }}",
             program.display()
         );
