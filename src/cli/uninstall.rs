@@ -23,6 +23,8 @@ use crate::store;
 
 const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
 
+const NAME_DIR: &str = "name the directory of that daemon with --dir";
+
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  gpuvine uninstall && uv tool uninstall gpuvine\n  \
     sudo gpuvine uninstall    # the daemon of the whole machine\n\n\
@@ -41,6 +43,9 @@ struct Daemon {
 }
 
 pub(crate) async fn run(args: Args, globals: &Globals, printer: &Printer) -> Result<Exit, Failure> {
+    if globals.socket.is_some() && globals.dir.is_none() {
+        return Err(Failure::usage("--socket does not say which files to remove").hint(NAME_DIR));
+    }
     let paths = globals.paths()?;
     // In a shared home directory, the state may be that of another machine's daemon.
     machine::check(&paths.dir)?;
@@ -92,7 +97,7 @@ async fn own_daemon(paths: &Paths) -> Result<Option<Daemon>, Failure> {
         }
         let (socket, dir) = (socket.display(), paths.dir.display());
         let told = format!("the daemon at {socket} does not have the state directory {dir}");
-        return Err(Failure::usage(told).hint("name the directory of that daemon with --dir"));
+        return Err(Failure::usage(told).hint(NAME_DIR));
     }
     if !store::is_in_use(&paths.dir) {
         return Ok(None);

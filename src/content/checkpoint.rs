@@ -115,8 +115,8 @@ pub(super) fn is_shard(path: &[u8]) -> bool {
     is_numbered(path) && words(path).any(|word| SHARD_WORDS.contains(&word))
 }
 
-/// For a name such as `model-00001-of-00002.safetensors`, the texts before and after the first
-/// number. They are the same for all files of that model.
+/// For a name such as `model-00001-of-00002.safetensors`, the start and the end, which are the same
+/// for all files of that model.
 pub(super) fn split_model(file: &[u8]) -> Option<(&str, &str)> {
     let (start, end) = str::from_utf8(split(file).1).ok()?.rsplit_once("-of-")?;
     let is_digit = |letter: char| letter.is_ascii_digit();

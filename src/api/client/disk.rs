@@ -31,7 +31,7 @@ impl Client {
         self.exchange(Method::POST, "/v1/disk/clean", body.into()).await
     }
 
-    /// Tells nodes what their user has got. The daemon repeats that for a node that is away.
+    /// Tells nodes what their user has got. The daemon repeats that if a node does not answer.
     pub(crate) async fn confirm(&self, delivered: &Delivered) {
         let body = serde_json::to_vec(delivered).unwrap_or_default();
         let _: Result<Value, _> =
