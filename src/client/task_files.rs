@@ -7,7 +7,7 @@ use serde_bytes::ByteBuf;
 use super::Error;
 use super::progress::size;
 use super::project::sweeps::place_of;
-use crate::api::client::{Client, ClientError, RESTARTS_WITHIN};
+use crate::api::client::{Client, ClientError, Presence, RESTARTS_WITHIN};
 use crate::api::{Code, JobStatus, JobView};
 use crate::clock;
 use crate::content::{
@@ -268,10 +268,20 @@ impl<'a> TaskFiles<'a> {
             if clock::now().since(asked) >= LONG {
                 until = clock::now() + RESTARTS_WITHIN;
             }
-            if clock::now() >= until || matches!(self.folder, Folder::NextStart { .. }) {
+            if clock::now() >= until || !self.is_worth_another_try().await {
                 return Err(error);
             }
             clock::sleep_until(Some(clock::now() + TRY_AGAIN)).await;
+        }
+    }
+
+    async fn is_worth_another_try(&self) -> bool {
+        match &self.folder {
+            Folder::Latest => true,
+            Folder::Kept { node, .. } => {
+                !matches!(self.home.presence(node).await, Ok(Some(Presence::Gone)))
+            }
+            Folder::NextStart { .. } => false,
         }
     }
 }

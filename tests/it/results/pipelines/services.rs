@@ -164,12 +164,16 @@ async fn a_backup_is_updated_after_chmod_and_fails_after_damage() {
 #[ignore = "slow"]
 async fn a_service_whose_node_was_expelled_starts_from_the_users_copy() {
     let Some(desk) = Desk::with_python(&SERVER).await else { return };
-    desk.run(&format!("{SERVE} --node beta --out-shared pg -- sh db.sh")).await;
+    let first = desk.run(&format!("{SERVE} --node beta --out-shared pg -- sh db.sh")).await;
     desk.mesh.nodes[0].output(&["expel", "beta"]).await.unwrap();
     desk.run("until gpuvine nodes --all | grep -q expelled; do sleep 0.1; done").await;
 
     let told = desk.run(&format!("{SERVE} --out-shared pg -- sh db.sh")).await;
-    has(&told, "starts from your copy of pg");
+    // If the first version has ended before the second one came, that job names the loss.
+    if !told.contains("starts from your copy of pg") {
+        let first = desk.run(&format!("gpuvine wait {} || :", first.trim())).await;
+        has(&first, "to start from your own copy");
+    }
     assert!(!told.contains("goes on serving"), "{told}");
     desk.mesh.stop().await.unwrap();
 }
