@@ -238,10 +238,14 @@ def copy_has_files(history: History, job: Job, project: Path, place: str) -> Fau
     """Applies after a `cp` that has succeeded.
 
     Like `cp -r`, it may put a folder into an existing one, unless that hides a stale result. In a
-    copy of the project, or without an index, such a result is a file like any other.
+    folder of the user, in a copy of the project, or without an index, such a result is a file like
+    any other.
     """
     now = history.look()
     earlier = {other.name for other in job.earlier if not other.is_forgotten}
+    folder = history.real(project, place)
+    if any(is_within(path, folder) and author_of(mark) == "user" for path, mark in now.items()):
+        earlier.clear()
     for path, mark in sorted(job.left()):
         found, nested = (now.get(history.real(project, it)) for it in (path, f"{place}/{path}"))
         is_copied = found == mark or nested == mark and not (found and author_of(found) in earlier)
