@@ -307,10 +307,18 @@ fn handles_term(pid: Pid) -> bool {
 }
 
 /// Whether a shell runs a `trap` for SIGTERM at once, as in `trap 'kill $!' TERM; train & wait`.
-/// While a command is in the foreground, it does not. Shells let all others ignore SIGQUIT.
+/// While a command is in the foreground, it does not.
 fn can_pass_on(shell: Pid, children: &[Pid]) -> bool {
-    let is_in_background = |child: &Pid| Dispositions::of(*child).ignores(Signal::QUIT);
-    handles_term(shell) && children.iter().all(is_in_background)
+    handles_term(shell) && children.iter().copied().all(is_in_background)
+}
+
+/// A shell lets its background commands ignore SIGINT and SIGQUIT. Many programs then handle SIGINT
+/// again, and bash always ignores SIGQUIT, also between its `fork` and the `exec` of a command.
+fn is_in_background(pid: Pid) -> bool {
+    // In the other order, an `exec` could come between the two looks.
+    let is_shell = is_shell(pid);
+    let set = Dispositions::of(pid);
+    set.ignores(Signal::QUIT) && (!is_shell || set.ignores(Signal::INT))
 }
 
 /// Python is such a program: it raises `KeyboardInterrupt`, and can then save its work.

@@ -215,6 +215,13 @@ async fn ctrl_c_ends_a_script_whose_trap_for_sigterm_would_let_it_go_on() {
     }
 }
 
+/// Bash ignores SIGQUIT, as the commands in the background do.
+#[deadline::test]
+async fn ctrl_c_does_not_take_an_inner_bash_for_a_command_in_the_background() {
+    let inner = "bash -c 'echo > $0; cat ${0%/*}/go; exit 5' $0";
+    ends_with(130, &format!("trap 'echo cleanup' TERM; {inner}; exit 0")).await;
+}
+
 /// Before the fix, Python was ended by SIGTERM and could not save its work.
 #[deadline::test]
 async fn a_program_that_handles_only_sigint_gets_that() {
