@@ -30,8 +30,8 @@ pub(super) use self::hashes::{hashed, unread};
 pub(super) use self::once_ignored::rule_files;
 pub(crate) use self::rules::Tracked;
 pub(super) use self::scan::{
-    Additions, Inherited, LINK_TO, LeftOut, Patterns, Role, Scan, Unasked, list_project, only_file,
-    scan_data,
+    Additions, EarlierJobs, Inherited, LINK_TO, LeftOut, Patterns, Role, Scan, Unasked,
+    list_project, only_file, scan_data,
 };
 pub(crate) use self::scan::{Chosen, Earlier, RESULTS_MAX};
 pub(super) use self::sources::Sources;

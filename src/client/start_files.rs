@@ -11,7 +11,7 @@ use super::Error;
 use super::job::JobOptions;
 use super::links::Links;
 use super::project::data::Data;
-use super::project::{Additions, Earlier, Inherited, Patterns, Project, Role};
+use super::project::{Additions, Earlier, EarlierJobs, Inherited, Patterns, Project, Role};
 use crate::api::Results;
 use crate::content::Selection;
 use crate::model::files::is_in_or_at;
@@ -174,12 +174,12 @@ impl StartFiles {
             kind.extend(&stage.results);
         }
         let since = stages.iter().filter_map(|it| it.submitted).min();
-        let mut inherited = since.and_then(|since| Inherited::new(&patterns, folder, since, max));
-        if let Some(inherited) = &mut inherited {
-            inherited.awaited = stages.iter().flat_map(|stage| stage.ids.clone()).collect();
-            inherited.is_indexed =
+        let inherited = since.and_then(|since| {
+            let ids = stages.iter().flat_map(|stage| stage.ids.clone()).collect();
+            let is_indexed =
                 stages.iter().all(|stage| stage.is_indexed || stage.results.is_empty());
-        }
+            Inherited::new(&patterns, folder, EarlierJobs { ids, is_indexed, since }, max)
+        });
         let mut awaited = BTreeSet::new();
         let mut awaited_unnamed = BTreeSet::new();
         for stage in stages.iter().filter(|stage| !stage.is_here) {

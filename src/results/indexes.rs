@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use parking_lot::Mutex;
-use serde_bytes::Bytes;
+use serde_bytes::{ByteBuf, Bytes};
 
 use super::account::Account;
 use super::index::{Common, IndexedJob, ResultIndex, link_name};
@@ -24,6 +24,9 @@ use crate::model::pipeline::SharedPath;
 
 /// A new project may be a copy of one of so many projects that have had jobs last.
 const ORIGINALS_MAX: usize = 8;
+
+/// The extension of the index for shared paths.
+const SHARED: &str = "shared";
 
 /// The two indexes of each project.
 const KINDS: [fn(&Path) -> ResultIndex; 2] = [index_of, shared_index_of];
@@ -39,7 +42,7 @@ pub(crate) fn index_of(root: &Path) -> ResultIndex {
 /// The index of what has come from the shared paths of a project. In the main index, those files
 /// would be earlier results, which another job may replace while their path is still on its node.
 pub(crate) fn shared_index_of(root: &Path) -> ResultIndex {
-    open(index_of(root).path().with_extension("shared"))
+    open(index_of(root).path().with_extension(SHARED))
 }
 
 /// The index in this file.
@@ -47,20 +50,37 @@ pub(crate) fn open(path: PathBuf) -> ResultIndex {
     OPEN.lock().entry(path.clone()).or_insert_with(|| ResultIndex::at(path)).clone()
 }
 
-/// Tells which paths of a project have a result. An edited result counts only if it has come from
-/// one of these jobs or shared paths, because the user may have put private text into it. Blocks.
-pub(crate) fn results_in(root: &Path, awaited: &BTreeSet<String>) -> impl Fn(&[u8]) -> bool {
+/// Who has written the present content of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Writer {
+    /// A job. If the user has edited the file since then, the new job waits for that job.
+    Job,
+    /// The user has edited the result of another job, and may have put private text into it.
+    UserAfterOtherJob,
+    User,
+}
+
+/// Tells who has written each path of a project, for a job that waits for these jobs and shared
+/// paths. Blocks.
+pub(crate) fn writers_in(root: &Path, awaited: &BTreeSet<String>) -> impl Fn(&[u8]) -> Writer {
     let indexes = KINDS.map(|of| of(root));
     move |path| {
         let file = root.join(OsStr::from_bytes(path));
-        indexes.iter().filter_map(|index| index.result_at(path)).any(|result| {
-            awaited.contains(whole_job(&result.job))
-                || file.symlink_metadata().is_ok_and(|it| result.is_at(&file, Stamp::from(&it)))
-        })
+        let stamp = file.symlink_metadata().ok().map(|found| Stamp::from(&found));
+        let mut writer = Writer::User;
+        for result in indexes.iter().filter_map(|index| index.result_at(path)) {
+            if awaited.contains(whole_job(&result.job))
+                || stamp.is_some_and(|stamp| result.is_at(&file, stamp))
+            {
+                return Writer::Job;
+            }
+            writer = Writer::UserAfterOtherJob;
+        }
+        writer
     }
 }
 
-/// Whether [`results_in`] knows all that has come from a job and its shared paths. Blocks.
+/// Whether [`writers_in`] knows all that has come from a job and its shared paths. Blocks.
 pub(crate) fn lists_all_of(root: &Path, job: &str, shared: &[SharedPath]) -> bool {
     let is_listed = |path: &SharedPath| shared_index_of(root).lists_all_of(&path.id.to_string());
     index_of(root).lists_all_of(job) && shared.iter().all(is_listed)
@@ -103,32 +123,60 @@ pub(crate) fn has_only_unasked(folder: &Path) -> bool {
 /// project then passes its results on as the original does. Blocks.
 pub(crate) fn start_index(root: &Path) {
     follow_rename(root);
-    let own = index_of(root);
-    if own.path().exists() {
+    if index_of(root).path().exists() {
         return;
     }
-    let entries = fs::read_dir(folder()).into_iter().flatten().flatten();
-    let changed = |entry: fs::DirEntry| {
-        let found = entry.metadata().ok().filter(fs::Metadata::is_file)?;
-        let is_main = entry.path().extension().is_none();
-        is_main.then_some((found.modified().ok()?, entry.path()))
-    };
-    let indexes: BTreeSet<_> = entries.filter_map(changed).collect();
-    let mut copied = BTreeMap::new();
-    for (_, other) in indexes.into_iter().rev().take(ORIGINALS_MAX) {
-        for (path, common) in open(other).larger_than(0) {
-            let file = root.join(OsStr::from_bytes(&path));
-            let Ok(stamp) = file.metadata().map(|found| Stamp::from(&found)) else { continue };
-            // The file may be the user's own input, which only equals a result of another project.
-            let common = Common { stamp: None, is_outdated: false, is_unasked: false, ..common };
-            if !copied.contains_key(&path) && common.is_at(&file, stamp) {
-                copied.insert(path, Common { stamp: Some(stamp.version()), ..common });
+    let originals = possible_originals(root);
+    let shared = originals.iter().map(|path| path.with_extension(SHARED)).collect();
+    for (own, others) in [(index_of(root), originals), (shared_index_of(root), shared)] {
+        if !own.path().exists() {
+            for (path, common) in equal_results(root, others) {
+                own.set_common(&path, common);
             }
         }
     }
-    for (path, common) in copied {
-        own.set_common(&path, common);
+}
+
+/// Whether another directory has most of the entries at the top of a project. Blocks.
+pub(super) fn may_be_copy(root: &Path, of: &Path) -> bool {
+    let entries = root.read_dir().into_iter().flatten().flatten();
+    let names = entries.map(|entry| entry.file_name()).filter(|name| name != ".git");
+    let (same, own): (Vec<_>, Vec<_>) = names.partition(|name| of.join(name).exists());
+    same.len() > own.len()
+}
+
+/// The main indexes of the projects from which this one may have been copied, the latest first. A
+/// project that is gone may have been moved here from another disk.
+fn possible_originals(root: &Path) -> Vec<PathBuf> {
+    let (mut indexes, mut roots) = (BTreeSet::new(), BTreeMap::new());
+    for entry in fs::read_dir(folder()).into_iter().flatten().flatten() {
+        let path = entry.path();
+        if let Ok(other) = fs::read_link(&path) {
+            roots.insert(path_for(other.as_os_str().as_bytes()), other);
+        } else if let Ok(changed) = entry.metadata().and_then(|found| found.modified())
+            && path.extension().is_none()
+        {
+            indexes.insert((changed, path));
+        }
     }
+    let is_unrelated = |other: &PathBuf| other.exists() && !may_be_copy(root, other);
+    let latest = indexes.into_iter().rev().take(ORIGINALS_MAX).map(|(_, path)| path);
+    latest.filter(|path| !roots.get(path).is_some_and(is_unrelated)).collect()
+}
+
+/// The results in these indexes that a project has at the same path, with the same content.
+fn equal_results(root: &Path, indexes: Vec<PathBuf>) -> BTreeMap<ByteBuf, Common> {
+    let mut equal = BTreeMap::new();
+    for (path, common) in indexes.into_iter().flat_map(|index| open(index).larger_than(0)) {
+        let file = root.join(OsStr::from_bytes(&path));
+        let Ok(stamp) = file.metadata().map(|found| Stamp::from(&found)) else { continue };
+        // The file may be the user's own input, which only equals a result of a similar project.
+        let common = Common { stamp: None, is_outdated: false, is_unasked: false, ..common };
+        if !equal.contains_key(&path) && common.is_at(&file, stamp) {
+            equal.insert(path, Common { stamp: Some(stamp.version()), ..common });
+        }
+    }
+    equal
 }
 
 /// Gives a project that was renamed the indexes that it had under its old path.

@@ -22,7 +22,7 @@ use std::rc::Rc;
 
 pub(in crate::client) use self::additions::Additions;
 pub(crate) use self::earlier::{Chosen, Earlier, RESULTS_MAX};
-pub(in crate::client) use self::inherited::{Inherited, Patterns};
+pub(in crate::client) use self::inherited::{EarlierJobs, Inherited, Patterns};
 pub(in crate::client) use self::left_out::LeftOut;
 pub(super) use self::stream::{has_more_than, stream_data};
 pub(in crate::client) use self::unasked::Unasked;

@@ -32,7 +32,7 @@ use crate::model::files::{Entry, FileHash, Manifest};
 use crate::model::order::Order as _;
 use crate::model::shell_command::ShellCommand;
 use crate::model::text::printable;
-use crate::results::indexes::results_in;
+use crate::results::indexes::writers_in;
 use crate::results::lending::Lending;
 use crate::spawn;
 
@@ -120,8 +120,8 @@ impl Upload<'_> {
                 false => self.searching(complete)?,
             };
             let warning = self.start.inherited().and_then(|inherited| {
-                let is_result = results_in(&project.root, &inherited.awaited);
-                inherited.add_to(&is_result, &mut found, (&project.root, &places), earlier)
+                let writer_of = writers_in(&project.root, &inherited.jobs.ids);
+                inherited.add_to(&writer_of, &mut found, (&project.root, &places), earlier)
             });
             let left_out = found.left_out.clone();
             OnceIgnored::default().update(&project.root, &left_out);

@@ -282,6 +282,33 @@ async fn an_ignored_result_that_the_user_has_edited_follows_only_its_own_job() {
 }
 
 #[deadline::test]
+async fn an_edited_result_that_another_job_has_written_last_is_named() {
+    let desk = Desk::new(&[(".gpuvineignore", "*.json\n")]).await;
+    let jobs = "gpuvine run -q -J first --out . sh -c 'echo 1 > result.json'
+        gpuvine run -q -J other --out . sh -c 'echo 2 > result.json'; echo edited > result.json";
+    desk.run(jobs).await;
+    desk.prints("gpuvine run --after first true", &["you have edited result.json after"]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn only_a_copy_of_a_project_knows_its_results() {
+    let desk = Desk::new(&[(".gpuvineignore", "work/\n")]).await;
+    let first = "mkdir work; submit -J a --out-shared work sh -c 'echo 1 > work/model'
+        gpuvine wait a; gpuvine run -q sh -c 'echo old > r.txt'; cp -r . ../copy
+        mkdir ../other; cp r.txt ../other; touch ../other/a.py ../other/b.py";
+    desk.run(first).await;
+
+    let replace = "gpuvine run -q sh -c 'echo new > r.txt' 2>/dev/null; cat r.txt";
+    assert_eq!(desk.run(&format!("cd ../other; {replace}")).await, "old\n");
+    assert_eq!(desk.run(&format!("cd ../copy; {replace}")).await, "new\n");
+    let shared = "cd ../copy; gpuvine run -q -J b --out . touch b.txt
+        gpuvine run -q --after b cat work/model";
+    assert_eq!(desk.run(shared).await, "1\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 async fn without_the_index_of_a_shared_path_its_ignored_results_are_named() {
     let desk = Desk::new(&[(".gpuvineignore", "work/\n")]).await;
     let first = "mkdir work; submit -J a --out-shared work touch work/model; gpuvine wait a

@@ -15,20 +15,27 @@ use crate::model::folder::PATTERNS_MAX;
 use crate::model::order::CollectMap as _;
 use crate::model::text::{printable, shorten};
 use crate::model::time::WallTime;
+use crate::results::indexes::Writer;
 
 #[derive(Debug)]
 pub(in crate::client) struct Inherited {
     /// Their `--out` paths. One selection takes only so many.
     groups: Vec<Earlier>,
+    pub(in crate::client) jobs: EarlierJobs,
+    /// The paths, for the user.
+    named: String,
+}
+
+/// The jobs that the new job waits for.
+#[derive(Debug)]
+pub(in crate::client) struct EarlierJobs {
     /// The ids of these jobs, and of the paths that they have shared.
-    pub(in crate::client) awaited: BTreeSet<String>,
+    pub(in crate::client) ids: BTreeSet<String>,
     /// Whether the indexes of the project list all results of these jobs. They lack the jobs of
     /// 0.3, and the shared paths of 0.4.
     pub(in crate::client) is_indexed: bool,
     /// What was changed before this time is no result of theirs. Later changes may be the user's.
-    since: WallTime,
-    /// The paths, for the user.
-    named: String,
+    pub(in crate::client) since: WallTime,
 }
 
 /// The `--out` paths of those jobs, by who has chosen them.
@@ -38,12 +45,32 @@ pub(in crate::client) struct Patterns<'a> {
     pub(in crate::client) inferred: BTreeSet<&'a String>,
 }
 
+/// Why the new job may lack results of those jobs.
+#[derive(Debug, thiserror::Error)]
+enum Lack {
+    #[error("{0}")]
+    Unreadable(String),
+    #[error("they are more than {RESULTS_MAX}; send them with --data")]
+    TooMany,
+    #[error(
+        "{} is more than the limit of {}; to send them, add --upload-max {}GB",
+        size(*bytes),
+        size(*max),
+        bytes.div_ceil(1_000_000_000)
+    )]
+    TooLarge { bytes: u64, max: u64 },
+    #[error("this machine has no list of those results; send them with --data")]
+    NotIndexed,
+    #[error("you have edited {0} after another job had written it; to send it, use --data")]
+    Edited(String),
+}
+
 impl Inherited {
     /// `start` is the folder of the project in which the new job starts.
     pub(in crate::client) fn new(
         Patterns { typed, inferred }: &Patterns<'_>,
         start: &Path,
-        since: WallTime,
+        jobs: EarlierJobs,
         upload_max: Option<u64>,
     ) -> Option<Self> {
         let mut groups = Vec::new();
@@ -57,52 +84,48 @@ impl Inherited {
         let patterns = typed.union(inferred);
         let named: Vec<_> = patterns.map(|path| if path.is_empty() { "." } else { path }).collect();
         let named = shorten(printable(&named.join(", ")), 200);
-        let awaited = BTreeSet::new();
-        (!groups.is_empty()).then_some(Self { groups, awaited, is_indexed: false, since, named })
+        (!groups.is_empty()).then_some(Self { groups, jobs, named })
     }
 
     /// Adds the results to a scan, of which `own` has chosen the job's own `--out` paths. Returns a
-    /// warning if they cannot be sent. `is_delivered` says whether a path has a result.
+    /// warning if some are not sent.
     pub(in crate::client) fn add_to(
         &self,
-        is_delivered: &dyn Fn(&[u8]) -> bool,
+        writer_of: &dyn Fn(&[u8]) -> Writer,
         scan: &mut Scan,
         (root, data): (&Path, &[&Path]),
         own: Option<&Earlier>,
     ) -> Option<String> {
-        let add = |group| match self.add_group(group, is_delivered, scan, (root, data), own) {
-            Ok(may_lack_result) if may_lack_result && !self.is_indexed => {
-                Some("this machine has no list of those results; send them with --data".into())
-            }
-            added => added.err(),
-        };
-        let why = self.groups.iter().filter_map(add).last()?;
+        let add = |group| self.add_group(group, writer_of, scan, (root, data), own);
+        let lack = self.groups.iter().filter_map(add).last()?;
         Some(format!(
-            "the job starts without the ignored files in {}, which the jobs before it write: {why}",
+            "the job starts without the ignored files in {}, which the jobs before it write: {lack}",
             self.named
         ))
     }
 
-    /// Returns whether a file is left out that is new enough to be a result. After an error, the
-    /// scan is unchanged.
+    /// The scan is unchanged if the files cannot be listed, or exceed a limit.
     fn add_group(
         &self,
         group: &Earlier,
-        is_delivered: &dyn Fn(&[u8]) -> bool,
+        writer_of: &dyn Fn(&[u8]) -> Writer,
         scan: &mut Scan,
         (root, data): (&Path, &[&Path]),
         own: Option<&Earlier>,
-    ) -> Result<bool, String> {
-        let mut all = list_project(root, data, Some(group)).map_err(|error| error.error.message)?;
+    ) -> Option<Lack> {
+        let mut all = match list_project(root, data, Some(group)) {
+            Ok(all) => all,
+            Err(failure) => return Some(Lack::Unreadable(failure.error.message)),
+        };
         all.choose(root, Some(group));
         if all.results.are_too_many {
-            return Err(format!("they are more than {RESULTS_MAX}; send them with --data"));
+            return Some(Lack::TooMany);
         }
-        let is_wanted = |found: &Found| {
+        let is_wanted = |found: &Found, writer: Writer| {
             // The index has no folders. A folder by itself reveals nothing but its name.
             let is_result = match found.what {
                 What::Folder => self.is_new(found) && (!group.is_inferred || is_empty(found, root)),
-                _ => is_delivered(&found.path),
+                _ => writer == Writer::Job,
             };
             // The user's own files stay out where the user has asked for that, and in a path that
             // nobody has named, because they may be private.
@@ -113,29 +136,28 @@ impl Inherited {
         };
         let (mut taken, mut incomplete) = (BTreeSet::new(), BTreeSet::new());
         let (mut files, mut bytes) = (Vec::new(), 0);
-        let mut may_lack_result = false;
+        let mut lack = None;
         for found in all.found.iter().filter(|found| group.has(&found.path)) {
             let is_sent = scan.found.binary_search_by(|it| it.path.cmp(&found.path)).is_ok()
                 || own.is_some_and(|own| own.lending.replaces(&found.path));
-            match (is_wanted(found), is_sent) {
+            let writer = writer_of(&found.path);
+            let is_wanted = is_wanted(found, writer);
+            match (is_wanted, is_sent) {
                 (true, false) => taken.extend(ancestors(&found.path).map(<[u8]>::to_vec)),
                 (false, false) => {
                     incomplete.extend(ancestors(&found.path).map(<[u8]>::to_vec));
-                    may_lack_result |= found.what != What::Folder && self.is_new(found);
+                    lack = lack.or_else(|| self.doubt_about(found, writer));
                 }
                 (_, true) => {}
             }
-            if let Some(stamp) = found.stamp().filter(|_| is_wanted(found)) {
+            if let Some(stamp) = found.stamp().filter(|_| is_wanted) {
                 bytes += if is_sent { 0 } else { stamp.size };
                 files
                     .extend((!is_sent || group.is_result(&found.path)).then(|| found.path.clone()));
             }
         }
         if let Some(max) = group.bytes_max.filter(|max| bytes > *max) {
-            let (size, max, gb) = (size(bytes), size(max), bytes.div_ceil(1_000_000_000));
-            return Err(format!(
-                "{size} is more than the limit of {max}; to send them, add --upload-max {gb}GB"
-            ));
+            return Some(Lack::TooLarge { bytes, max });
         }
         // A folder takes the place of a link that the earlier job has written through.
         let added = all.found.into_iter().filter(|found| taken.contains(&found.path));
@@ -157,7 +179,18 @@ impl Inherited {
             }
         }
         scan.results.inherited.extend(files);
-        Ok(may_lack_result)
+        lack
+    }
+
+    /// Why a file that is left out may yet have something that those jobs have written.
+    fn doubt_about(&self, found: &Found, writer: Writer) -> Option<Lack> {
+        if found.what == What::Folder || !self.is_new(found) {
+            return None;
+        }
+        if writer == Writer::UserAfterOtherJob {
+            return Some(Lack::Edited(printable(&String::from_utf8_lossy(&found.path))));
+        }
+        (!self.jobs.is_indexed).then_some(Lack::NotIndexed)
     }
 
     /// Some file systems keep only whole seconds.
@@ -166,7 +199,7 @@ impl Inherited {
             What::File { stamp, .. } => Some(stamp.changed_at().0),
             What::Folder | What::Link(_) => found.modified.map(|nanos| nanos / 1_000_000_000),
         };
-        secs.is_some_and(|secs| secs + 1 >= self.since.secs().cast_signed())
+        secs.is_some_and(|secs| secs + 1 >= self.jobs.since.secs().cast_signed())
     }
 }
 
@@ -202,12 +235,15 @@ mod tests {
         fs::write(root.join(".gpuvineignore"), "old/\nlogs/\n").unwrap();
         let out = out.to_owned();
         let patterns = Patterns { typed: [&out].into(), ..Patterns::default() };
-        let mut inherited = Inherited::new(&patterns, "".as_ref(), WallTime(0), Some(max)).unwrap();
-        inherited.is_indexed = results.is_some();
-        let is_delivered =
-            |path: &[u8]| results.into_iter().flatten().any(|it| it.as_bytes() == path);
+        let is_indexed = results.is_some();
+        let jobs = EarlierJobs { ids: BTreeSet::new(), is_indexed, since: WallTime(0) };
+        let inherited = Inherited::new(&patterns, "".as_ref(), jobs, Some(max)).unwrap();
+        let writer_of = |path: &[u8]| {
+            let is_result = results.into_iter().flatten().any(|result| result.as_bytes() == path);
+            if is_result { Writer::Job } else { Writer::User }
+        };
         let mut found = scan(root, &[], own).unwrap();
-        let warning = inherited.add_to(&is_delivered, &mut found, (root, &[]), own);
+        let warning = inherited.add_to(&writer_of, &mut found, (root, &[]), own);
         let files = found.found.iter().filter(|it| it.stamp().is_some());
         (files.map(|it| str::from_utf8(&it.path).unwrap()).collect::<Vec<_>>().join(" "), warning)
     }
