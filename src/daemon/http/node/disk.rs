@@ -32,7 +32,7 @@ use crate::fs::permits::Permits;
 use crate::model::backoff::Backoff;
 use crate::model::folder::FolderOf;
 use crate::model::id::{JobId, NodeId};
-use crate::model::time::Duration;
+use crate::model::time::{Duration, WallTime};
 use crate::runtime::task_of;
 use crate::spawn;
 
@@ -227,19 +227,34 @@ pub(in crate::daemon::http) async fn delivered(
 /// would keep the results for ever.
 async fn repeat(api: Api, peer: Peer, node: NodeId, delivered: Delivered) -> Option<()> {
     let _place = REPEATING.try_take()?;
-    // An id of no job is that of a shared path, which may get new files meanwhile.
-    for id in &delivered.ids {
-        let prefix = task_of(id).map_or_else(|| id.clone(), |task| task.job.to_string());
-        api.ask(|reply| Request::Job { prefix, reply }).await.ok()?.ok()?;
-    }
+    let confirmed = ends_of(&api, &delivered.ids).await?;
     for tries in 0..REPEATS {
         tokio::time::sleep(REPEAT_AFTER.wait(tries)).await;
+        // A job that was requeued has new results, which the confirmation does not cover.
+        if ends_of(&api, &delivered.ids).await? != confirmed {
+            break;
+        }
         let order = Order::Delivered(delivered.clone());
         if api.order::<()>(&peer, node, order, TOLD_WITHIN).await.is_ok() {
             break;
         }
     }
     Some(())
+}
+
+/// When the whole jobs among these ids have ended. `None` if an id may get new files, as an unended
+/// job does. So does a shared path, whose id is that of no job.
+async fn ends_of(api: &Api, ids: &[String]) -> Option<Vec<WallTime>> {
+    let mut ends = Vec::new();
+    for id in ids {
+        let task = task_of(id);
+        let prefix = task.map_or_else(|| id.clone(), |task| task.job.to_string());
+        let found = api.ask(|reply| Request::Job { prefix, reply }).await.ok()?.ok()?;
+        if task.is_none() {
+            ends.push(found.job.ended?);
+        }
+    }
+    Some(ends)
 }
 
 #[derive(Debug, Deserialize)]
