@@ -154,16 +154,14 @@ pub(super) async fn only_copies(node: &NodeView, client: &Client) -> Vec<String>
     if let Some(jobs) = jobs_among(&items, is_needed) {
         lines.push(format!("unended jobs need files that only {} has: {jobs}", node.name));
     }
+    // A node does not hear whether the files of a job without `--out` have arrived.
     for (kind, what, fetch) in [
-        (DiskKind::Undelivered, "results", "gpuvine pull JOB"),
-        (DiskKind::Unnamed, "files without --out", "gpuvine pull JOB --all"),
-        (DiskKind::Unread, "unread output", "gpuvine logs JOB"),
+        (DiskKind::Undelivered, "has the results", "gpuvine pull JOB"),
+        (DiskKind::Unnamed, "has any undownloaded files", "gpuvine pull JOB --all"),
+        (DiskKind::Unread, "has the unread output", "gpuvine logs JOB"),
     ] {
         if let Some(jobs) = jobs_among(&items, |item| item.kind == kind) {
-            lines.push(format!(
-                "only {} has the {what} of {jobs}; to keep them: {fetch}",
-                node.name
-            ));
+            lines.push(format!("only {} {what} of {jobs}; to keep them: {fetch}", node.name));
         }
     }
     lines

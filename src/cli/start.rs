@@ -418,6 +418,9 @@ async fn tell_of_node(running: &Running, config: Config, printer: &Printer) {
         if node.jobs_running > 0 && !uid.is_root() {
             printer.message(notes::RUNNING_JOBS);
         }
+        if node.state == NodeStatus::Draining {
+            printer.message(notes::DRAINED);
+        }
     }
     if let Some(note) = super::nodes::shared_name(&nodes, &running.name) {
         printer.message(&note);

@@ -89,14 +89,18 @@ pub(crate) async fn run(args: Args, globals: &Globals, printer: &Printer) -> Res
 /// The daemon of this state directory. Other commands would also use the machine's daemon.
 async fn own_daemon(paths: &Paths) -> Result<Option<Daemon>, Failure> {
     let own_id = setup::stored_id(paths).ok().flatten().map(|id| id.to_string());
+    let is_own = |daemon: &Daemon| own_id.as_ref() == Some(&daemon.node.id);
     // Without systemd, `gpuvine start` puts the socket into the state directory.
     for socket in [&paths.socket, &paths.dir.join("gpuvine.sock")] {
         let Some(daemon) = daemon_at(socket).await? else { continue };
-        if own_id.as_ref() == Some(&daemon.node.id) {
+        if is_own(&daemon) {
             return Ok(Some(daemon));
         }
-        let (socket, dir) = (socket.display(), paths.dir.display());
-        let told = format!("the daemon at {socket} does not have the state directory {dir}");
+        let told = format!(
+            "the daemon at {} does not have the state directory {}",
+            socket.display(),
+            paths.dir.display()
+        );
         return Err(Failure::usage(told).hint(NAME_DIR));
     }
     if !store::is_in_use(&paths.dir) {
@@ -105,7 +109,7 @@ async fn own_daemon(paths: &Paths) -> Result<Option<Daemon>, Failure> {
 
     // The service of the whole machine has that socket, whatever its directory is.
     let of_machine = daemon_at(Path::new(SYSTEM_SOCKET)).await.ok().flatten();
-    if let Some(daemon) = of_machine.filter(|daemon| own_id.as_ref() == Some(&daemon.node.id)) {
+    if let Some(daemon) = of_machine.filter(is_own) {
         return Ok(Some(daemon));
     }
     let told = format!("a daemon uses {}, but does not answer", paths.dir.display());
@@ -178,7 +182,10 @@ async fn name_losses(
     }
     // The daemon of the whole machine stays, but needs the user's records to bring results home.
     if paths.socket != Path::new(SYSTEM_SOCKET) {
-        jobs.extend(Client::new(SYSTEM_SOCKET).own_jobs().await.unwrap_or_default());
+        let of_machine = Client::new(SYSTEM_SOCKET);
+        if let Ok(Ok(own)) = timeout(ANSWERS_WITHIN, of_machine.own_jobs()).await {
+            jobs.extend(own);
+        }
     }
     jobs.retain(|job| !job.state.is_ended());
     if !jobs.is_empty() {

@@ -15,6 +15,8 @@ pub(super) const WSL: &str = "WSL stops soon after its last window is closed, an
 pub(super) const RUNNING_JOBS: &str = "the jobs that already run here keep the access to your files \
                                        that they have had; see `gpuvine jobs --all`";
 
+pub(super) const DRAINED: &str = "this node is drained, so it takes no jobs: gpuvine undrain";
+
 /// Whose jobs run on a node, and as whom. `account` is that of a daemon without root.
 pub(super) fn guests(node: &NodeView, config: &Config, account: Option<&str>) -> Option<String> {
     if node.state == NodeStatus::Guest || config.tasks_max == 0 && node.gpus_total == 0 {

@@ -29,6 +29,10 @@ async fn it_names_the_losses_and_then_leaves_only_the_files_of_the_user() {
         assert!(text(&unasked.stderr).contains(part), "{part}: {unasked:?}");
     }
 
+    // An interrupted `uninstall` leaves the node in this state.
+    let drained = alpha.run_as("ada", "gpuvine drain; gpuvine start 2>&1; gpuvine undrain").await;
+    assert!(drained.contains("takes no jobs: gpuvine undrain"), "{drained}");
+
     let hidden = "cd .local/state/gpuvine; mv gpuvine.sock other.sock; status=0
         gpuvine uninstall --yes || status=$?; mv other.sock gpuvine.sock; exit $status";
     let hidden = alpha.try_as("ada", hidden).await;
