@@ -51,6 +51,10 @@ def after_step(*commands):
     return lambda claim: any(claim.job.disturbances[command] for command in commands)
 
 
+def is_attached_to_closed_laptop(claim):
+    return claim.job.is_attached and after_step("close")(claim)
+
+
 def daemon_has_ended_first(claim):
     """After a power cut, the daemon cannot tell whether its attached job had started."""
     steps = ["power-cut"] if claim.words["power"] else ["close", "restart"]
@@ -120,6 +124,7 @@ def update_lacks_data(claim):
         for version in keepers
         for other in claim.earlier_jobs
         if other.servers != version.servers
+        if other.ended_at is None or other.ended_at >= job.typed_at
     )
     return not job.is_fresh and (is_replaced or is_awaited or any(map(cannot_continue, keepers)))
 

@@ -224,7 +224,7 @@ TABLE = {
         COMMAND, "^attach: .*belongs to a running", lambda claim: not claim.job.has_no_window
     ),
     "only its closed laptop knows the job": Excuse(
-        COMMAND, r"cannot find job `\w+`: \w+ does not answer", after_step("close")
+        COMMAND, r"cannot find job `\w+`: \w+ does not answer", causes.is_attached_to_closed_laptop
     ),
     "input cannot be repeated": Excuse(
         COMMAND, "^requeue: .*is not detached", lambda claim: claim.job.step.command == "run"
