@@ -318,9 +318,10 @@ impl Planner<'_> {
         }
         let all = self.others.registry.all()?;
         let id = record.shared.id.to_string();
-        let later = all.iter().filter(|it| !it.is_fresh && it.after.contains(&id));
-        let Some(job) = later.flat_map(|it| it.users(jobs)).next() else { return Ok(()) };
-        let (path, node) = (paths::shown(&record.shared), printable(&record.shared.node_name));
+        let later = all.iter().filter(|other| !other.is_fresh && other.after.contains(&id));
+        let Some(job) = later.flat_map(|other| other.users(jobs)).next() else { return Ok(()) };
+        let path = paths::shown(&record.shared);
+        let node = printable(&record.shared.node_name);
         let told = format!(
             "the service keeps its data in {path} on {node}, and job {} waits to move that data",
             job.id

@@ -234,7 +234,7 @@ pub(crate) struct Planned {
     /// Whether it may yet start, and this home has no copy of what it gets then.
     pub(crate) needs_sources: bool,
     /// Whether a majority of its holders has confirmed that this node is its home.
-    pub(crate) is_confirmed: bool,
+    pub(crate) is_home: bool,
     /// Whether a job that it waits for has not ended.
     pub(crate) is_blocked: bool,
     pub(crate) holders: Vec<NodeId>,

@@ -19,7 +19,12 @@ const FILE_IS_MISSING: [&str; 6] =
 /// What start-up code prints if it expects the variables of `srun`.
 const EXPECTS_SRUN: [&str; 2] = ["KeyError: 'SLURM_N", "MASTER_ADDR expected"];
 
-const EARLIER_RESULT: &str = "a result of an earlier job";
+/// Why a job did not get a path.
+enum Unsent {
+    EarlierResult,
+    /// The text says which rule has left the path out.
+    LeftOut(String),
+}
 
 /// `None` if the output of the job names nothing that this machine has.
 pub(crate) fn hint(job: &JobView, output: &str) -> Option<String> {
@@ -49,10 +54,10 @@ pub(crate) fn hint(job: &JobView, output: &str) -> Option<String> {
     }
     let (path, why) = missing_path(output, &project)?;
     let shown = path.strip_prefix(directory).unwrap_or(&path);
-    let rerun = match why == EARLIER_RESULT {
+    let (why, rerun) = match why {
         // The job may go on writing it, and `--data` would discard that.
-        true => rerun.literal("--auto"),
-        false => rerun.literal("--data").arg(shown),
+        Unsent::EarlierResult => ("a result of an earlier job".into(), rerun.literal("--auto")),
+        Unsent::LeftOut(why) => (why, rerun.literal("--data").arg(shown)),
     };
     let shown = shown.display();
     Some(printable(&format!(
@@ -103,7 +108,7 @@ fn has_module(site: &Path, module: &str) -> bool {
 }
 
 /// A path that the output calls missing and that exists here, and why it was not sent.
-fn missing_path(output: &str, project: &Project) -> Option<(PathBuf, String)> {
+fn missing_path(output: &str, project: &Project) -> Option<(PathBuf, Unsent)> {
     let start = project.root.join(&project.folder);
     let is_complaint =
         |line: &&str| FILE_IS_MISSING.iter().any(|sign| line.to_lowercase().contains(sign));
@@ -127,13 +132,13 @@ fn missing_path(output: &str, project: &Project) -> Option<(PathBuf, String)> {
         let inside =
             path.strip_prefix(&project.root).unwrap_or(&path).as_os_str().as_encoded_bytes();
         if unasked.keys().any(|file| is_in_or_at(file, inside)) {
-            return Some((path, EARLIER_RESULT.into()));
+            return Some((path, Unsent::EarlierResult));
         } else if let Some(entry) = scan.left_out.iter().find(|entry| path.starts_with(&entry.at)) {
             if entry.is_ignored_by_git() || entry.at.is_symlink() {
-                return Some((entry.at.clone(), entry.why.clone()));
+                return Some((entry.at.clone(), Unsent::LeftOut(entry.why.clone())));
             }
         } else if !path.starts_with(&project.root) && !is_shared(&path) {
-            return Some((path, "outside of the project".into()));
+            return Some((path, Unsent::LeftOut("outside of the project".into())));
         }
     }
     None

@@ -121,7 +121,7 @@ impl EventLoop {
                 task: record.task(),
                 command: spec.task.clone()?,
                 needs_sources: may_start && record.copied_inputs().is_none(),
-                is_confirmed: self.node.replicas().is_home(spec.id),
+                is_home: self.node.replicas().is_home(spec.id),
                 is_blocked: matches!(self.node.jobs().blocked(spec.id), Some(Blocked::After(_))),
                 holders: record.holders.all().collect(),
             })

@@ -60,7 +60,7 @@ pub(crate) async fn run(streams: Streams, inbox: Inbox, changed: Arc<Notify>) ->
     loop {
         let mut jobs = inbox.ask(Request::Planned).await?;
         of_jobs = needs_of(&jobs, of_jobs).await;
-        jobs.retain(|job| job.needs_sources && job.is_confirmed);
+        jobs.retain(|job| job.needs_sources && job.is_home);
         to_copy.send_replace(jobs.into());
         if has_told_before || !of_jobs.is_empty() || !tellers.is_empty() {
             let mesh = inbox.ask(Request::Snapshot).await?;
