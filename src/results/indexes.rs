@@ -148,7 +148,8 @@ pub(super) fn may_be_copy(root: &Path, of: &Path) -> bool {
 /// The main indexes of the projects from which this one may have been copied, the latest first. A
 /// project that is gone may have been moved here from another disk.
 fn possible_originals(root: &Path) -> Vec<PathBuf> {
-    let (mut indexes, mut roots) = (BTreeSet::new(), BTreeMap::new());
+    let mut indexes = BTreeSet::new();
+    let mut roots = BTreeMap::new();
     for entry in fs::read_dir(folder()).into_iter().flatten().flatten() {
         let path = entry.path();
         if let Ok(other) = fs::read_link(&path) {

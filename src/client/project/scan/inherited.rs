@@ -142,13 +142,14 @@ impl Inherited {
                 || own.is_some_and(|own| own.lending.replaces(&found.path));
             let writer = writer_of(&found.path);
             let is_wanted = is_wanted(found, writer);
-            match (is_wanted, is_sent) {
-                (true, false) => taken.extend(ancestors(&found.path).map(<[u8]>::to_vec)),
-                (false, false) => {
-                    incomplete.extend(ancestors(&found.path).map(<[u8]>::to_vec));
+            if !is_sent {
+                let with_folders = ancestors(&found.path).map(<[u8]>::to_vec);
+                if is_wanted {
+                    taken.extend(with_folders);
+                } else {
+                    incomplete.extend(with_folders);
                     lack = lack.or_else(|| self.doubt_about(found, writer));
                 }
-                (_, true) => {}
             }
             if let Some(stamp) = found.stamp().filter(|_| is_wanted) {
                 bytes += if is_sent { 0 } else { stamp.size };
