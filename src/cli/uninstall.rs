@@ -122,14 +122,15 @@ async fn daemon_at(socket: &Path) -> Result<Option<Daemon>, Failure> {
         return Ok(None);
     }
     let client = Client::new(socket);
-    let nodes = timeout(ANSWERS_WITHIN, client.nodes()).await.map_err(|_| {
-        let error =
-            Code::NoAnswer.error(format!("the daemon at {} does not answer", socket.display()));
-        error.hint("end its process, and run `gpuvine uninstall` again")
-    })?;
+    let nodes = timeout(ANSWERS_WITHIN, client.nodes()).await.map_err(|_| no_answer(socket))?;
     let node = nodes?.into_iter().find(|node| node.me);
     let node = node.ok_or_else(|| Code::NotReady.error("the daemon is starting; try again"))?;
     Ok(Some(Daemon { client, node }))
+}
+
+fn no_answer(socket: &Path) -> Failure {
+    let error = Code::NoAnswer.error(format!("the daemon at {} does not answer", socket.display()));
+    error.hint("end its process, and run `gpuvine uninstall` again").into()
 }
 
 fn refuse_running_tasks(paths: &Paths) -> Result<(), Failure> {
@@ -183,9 +184,8 @@ async fn name_losses(
     // The daemon of the whole machine stays, but needs the user's records to bring results home.
     if paths.socket != Path::new(SYSTEM_SOCKET) {
         let of_machine = Client::new(SYSTEM_SOCKET);
-        if let Ok(Ok(own)) = timeout(ANSWERS_WITHIN, of_machine.own_jobs()).await {
-            jobs.extend(own);
-        }
+        let own = timeout(ANSWERS_WITHIN, of_machine.own_jobs()).await;
+        jobs.extend(own.map_err(|_| no_answer(Path::new(SYSTEM_SOCKET)))?.unwrap_or_default());
     }
     jobs.retain(|job| !job.state.is_ended());
     if !jobs.is_empty() {
