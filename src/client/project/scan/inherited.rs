@@ -61,7 +61,10 @@ enum Lack {
     TooLarge { bytes: u64, max: u64 },
     #[error("this machine has no list of those results; send them with --data")]
     NotIndexed,
-    #[error("you have edited {0} after another job had written it; to send it, use --data")]
+    #[error(
+        "you have edited {0} after another job had written it; a line with `!` in .gpuvineignore \
+         sends such files"
+    )]
     Edited(String),
 }
 
