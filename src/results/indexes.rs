@@ -25,9 +25,6 @@ use crate::model::pipeline::SharedPath;
 /// A new project may be a copy of one of so many projects that have had jobs last.
 const ORIGINALS_MAX: usize = 8;
 
-/// The extension of the index for shared paths.
-const SHARED: &str = "shared";
-
 /// The two indexes of each project.
 const KINDS: [fn(&Path) -> ResultIndex; 2] = [index_of, shared_index_of];
 
@@ -42,7 +39,7 @@ pub(crate) fn index_of(root: &Path) -> ResultIndex {
 /// The index of what has come from the shared paths of a project. In the main index, those files
 /// would be earlier results, which another job may replace while their path is still on its node.
 pub(crate) fn shared_index_of(root: &Path) -> ResultIndex {
-    open(index_of(root).path().with_extension(SHARED))
+    open(index_of(root).path().with_extension("shared"))
 }
 
 /// The index in this file.
@@ -66,11 +63,12 @@ pub(crate) fn writers_in(root: &Path, awaited: &BTreeSet<String>) -> impl Fn(&[u
     let indexes = KINDS.map(|of| of(root));
     move |path| {
         let file = root.join(OsStr::from_bytes(path));
-        let stamp = file.symlink_metadata().ok().map(|found| Stamp::from(&found));
         let mut writer = Writer::User;
         for result in indexes.iter().filter_map(|index| index.result_at(path)) {
             if awaited.contains(whole_job(&result.job))
-                || stamp.is_some_and(|stamp| result.is_at(&file, stamp))
+                || file
+                    .symlink_metadata()
+                    .is_ok_and(|found| result.is_at(&file, Stamp::from(&found)))
             {
                 return Writer::Job;
             }
@@ -121,48 +119,33 @@ pub(crate) fn has_only_unasked(folder: &Path) -> bool {
 
 /// Gives a project without an index what the latest indexes know about its files. A copy of a
 /// project then passes its results on as the original does. Blocks.
+///
+/// The path and the content decide, because nothing else tells a copy from another project. A job
+/// may then replace a file that only equals a result, as a local run would.
 pub(crate) fn start_index(root: &Path) {
     follow_rename(root);
     if index_of(root).path().exists() {
         return;
     }
-    let originals = possible_originals(root);
-    let shared = originals.iter().map(|path| path.with_extension(SHARED)).collect();
-    for (own, others) in [(index_of(root), originals), (shared_index_of(root), shared)] {
-        if !own.path().exists() {
-            for (path, common) in equal_results(root, others) {
-                own.set_common(&path, common);
-            }
+    for own in KINDS.map(|of| of(root)).iter().filter(|own| !own.path().exists()) {
+        for (path, common) in equal_results(root, latest_indexes(own.path().extension())) {
+            own.set_common(&path, common);
         }
     }
 }
 
-/// Whether another directory has most of the entries at the top of a project. Blocks.
-pub(super) fn may_be_copy(root: &Path, of: &Path) -> bool {
-    let entries = root.read_dir().into_iter().flatten().flatten();
-    let names = entries.map(|entry| entry.file_name()).filter(|name| name != ".git");
-    let (same, own): (Vec<_>, Vec<_>) = names.partition(|name| of.join(name).exists());
-    same.len() > own.len()
-}
-
-/// The main indexes of the projects from which this one may have been copied, the latest first. A
-/// project that is gone may have been moved here from another disk.
-fn possible_originals(root: &Path) -> Vec<PathBuf> {
+/// The indexes with this extension that were written last, the latest first.
+fn latest_indexes(extension: Option<&OsStr>) -> Vec<PathBuf> {
     let mut indexes = BTreeSet::new();
-    let mut roots = BTreeMap::new();
     for entry in fs::read_dir(folder()).into_iter().flatten().flatten() {
-        let path = entry.path();
-        if let Ok(other) = fs::read_link(&path) {
-            roots.insert(path_for(other.as_os_str().as_bytes()), other);
-        } else if let Ok(changed) = entry.metadata().and_then(|found| found.modified())
-            && path.extension().is_none()
+        if entry.path().extension() == extension
+            && entry.file_type().is_ok_and(|kind| kind.is_file())
+            && let Ok(changed) = entry.metadata().and_then(|found| found.modified())
         {
-            indexes.insert((changed, path));
+            indexes.insert((changed, entry.path()));
         }
     }
-    let is_unrelated = |other: &PathBuf| other.exists() && !may_be_copy(root, other);
-    let latest = indexes.into_iter().rev().take(ORIGINALS_MAX).map(|(_, path)| path);
-    latest.filter(|path| !roots.get(path).is_some_and(is_unrelated)).collect()
+    indexes.into_iter().rev().take(ORIGINALS_MAX).map(|(_, path)| path).collect()
 }
 
 /// The results in these indexes that a project has at the same path, with the same content.
@@ -171,7 +154,7 @@ fn equal_results(root: &Path, indexes: Vec<PathBuf>) -> BTreeMap<ByteBuf, Common
     for (path, common) in indexes.into_iter().flat_map(|index| open(index).larger_than(0)) {
         let file = root.join(OsStr::from_bytes(&path));
         let Ok(stamp) = file.metadata().map(|found| Stamp::from(&found)) else { continue };
-        // The file may be the user's own input, which only equals a result of a similar project.
+        // The file may be the user's own input, which only equals a result of another project.
         let common = Common { stamp: None, is_outdated: false, is_unasked: false, ..common };
         if !equal.contains_key(&path) && common.is_at(&file, stamp) {
             equal.insert(path, Common { stamp: Some(stamp.version()), ..common });

@@ -19,7 +19,7 @@ use crate::model::results::Wanted;
 use crate::model::time::WallTime;
 use crate::results::arrival::Arrival;
 use crate::results::index::{Common, IndexedJob};
-use crate::results::indexes::{index_of, index_with, may_be_copy};
+use crate::results::indexes::{index_of, index_with};
 use crate::results::rebuild::account_from_node;
 use crate::results::scope::Scope;
 use crate::results::wanted::{has_results, option_values, patterns_of};
@@ -117,7 +117,7 @@ impl Search<'_> {
             }
             return None;
         };
-        if !may_be_copy(&self.root, root) {
+        if !self.has_entries_of(root) {
             return None;
         }
         let was_on_way = |copied: WallTime| {
@@ -168,7 +168,7 @@ impl Search<'_> {
         has_results(job)
             && birth >= time(&job.submitted)
             && (is_on_way || birth <= has_arrived_by)
-            && may_be_copy(&self.root, directory)
+            && self.has_entries_of(directory)
     }
 
     /// Whether this project has an older file where `original` has a result of a job. A copy of an
@@ -191,6 +191,14 @@ impl Search<'_> {
             job.id,
             directory.display()
         ));
+    }
+
+    /// Whether another directory has most of the entries at the top of this project.
+    fn has_entries_of(&self, other: &Path) -> bool {
+        let entries = self.root.read_dir().into_iter().flatten().flatten();
+        let names = entries.map(|entry| entry.file_name()).filter(|name| name != ".git");
+        let (same, own): (Vec<_>, Vec<_>) = names.partition(|name| other.join(name).exists());
+        same.len() > own.len()
     }
 
     fn time_of_birth(&self) -> Option<WallTime> {

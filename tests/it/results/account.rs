@@ -292,15 +292,15 @@ async fn an_edited_result_that_another_job_has_written_last_is_named() {
 }
 
 #[deadline::test]
-async fn only_a_copy_of_a_project_knows_its_results() {
+async fn a_copy_of_a_project_knows_its_results_whatever_was_added_to_it() {
     let desk = Desk::new(&[(".gpuvineignore", "work/\n")]).await;
     let first = "mkdir work; submit -J a --out-shared work sh -c 'echo 1 > work/model'
         gpuvine wait a; gpuvine run -q sh -c 'echo old > r.txt'; cp -r . ../copy
-        mkdir ../other; cp r.txt ../other; touch ../other/a.py ../other/b.py";
+        (cd ../copy; touch a.py b.py c.py d.py); mkdir ../other; echo mine > ../other/r.txt";
     desk.run(first).await;
 
     let replace = "gpuvine run -q sh -c 'echo new > r.txt' 2>/dev/null; cat r.txt";
-    assert_eq!(desk.run(&format!("cd ../other; {replace}")).await, "old\n");
+    assert_eq!(desk.run(&format!("cd ../other; {replace}")).await, "mine\n");
     assert_eq!(desk.run(&format!("cd ../copy; {replace}")).await, "new\n");
     let shared = "cd ../copy; gpuvine run -q -J b --out . touch b.txt
         gpuvine run -q --after b cat work/model";
