@@ -33,6 +33,9 @@ async fn a_gpu_that_another_program_uses_is_shown_and_not_given_to_a_task() {
 
     let which = ["run", "-q", "--", "sh", "-c", "echo $CUDA_VISIBLE_DEVICES"];
     assert_eq!(text(&gpuvine(beta, &which, b"").await.stdout), "1\n");
+    // A simulated GPU has no utilization until its job has released it.
+    let is_released = |view: &View| (view.gpus.get(1)?.state == GpuStatus::Free).then_some(());
+    beta.until("GPU 1 is free again", is_released).await.unwrap();
     // GPU load is available on every node.
     let gpus = beta.client().live_gpus().await.unwrap();
     let figures = gpus.iter().map(|gpu| (gpu.memory_free_bytes, gpu.utilization));
