@@ -272,7 +272,10 @@ impl Upload<'_> {
             let Some(path) = path.strip_prefix(root).ok().filter(|_| path.exists()) else {
                 continue;
             };
-            if self.start.supplies(path) {
+            // An ignored folder stays left out if only some of its files are results.
+            let is_inherited =
+                |results: &Chosen| results.inherited.contains(path.as_os_str().as_bytes());
+            if self.start.supplies(path) || self.results.is_some_and(is_inherited) {
                 continue;
             }
             let cause = left_out.iter().find(|it| path.starts_with(&it.path));

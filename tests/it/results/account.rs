@@ -302,7 +302,7 @@ async fn a_copy_of_a_project_knows_its_results_whatever_was_added_to_it() {
     let replace = "gpuvine run -q sh -c 'echo new > r.txt' 2>/dev/null; cat r.txt";
     assert_eq!(desk.run(&format!("cd ../other; {replace}")).await, "mine\n");
     assert_eq!(desk.run(&format!("cd ../copy; {replace}")).await, "new\n");
-    let shared = "cd ../copy; gpuvine run -q -J b --out . touch b.txt
+    let shared = "cd ../copy; touch work/notes; gpuvine run -q -J b --out . touch b.txt
         gpuvine run -q --after b cat work/model";
     assert_eq!(desk.run(shared).await, "1\n");
     desk.mesh.stop().await.unwrap();
