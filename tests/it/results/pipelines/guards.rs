@@ -85,6 +85,16 @@ async fn the_index_of_git_has_its_checksum_after_an_edit() {
     desk.mesh.stop().await.unwrap();
 }
 
+/// Waits for the results of the array `a`. On a busy machine, many elements and their download take
+/// longer than one command may.
+async fn until_delivered(desk: &Desk) {
+    let client = desk.mesh.nodes[2].client();
+    let mut seen = 0;
+    while !client.job("a").await.unwrap().results.is_some_and(|results| results.is_final()) {
+        seen = client.changes(seen).await.unwrap();
+    }
+}
+
 #[deadline::test]
 #[ignore = "slow"]
 async fn an_array_with_results_may_have_thousands_of_elements() {
@@ -93,12 +103,7 @@ async fn an_array_with_results_may_have_thousands_of_elements() {
         "gpuvine submit -J a --array 1-2500 --out runs sh -c ': >runs/$SLURM_ARRAY_TASK_ID'";
     desk.run(submit).await;
 
-    // On a busy machine, the elements and their download take longer than one command may.
-    let client = desk.mesh.nodes[2].client();
-    let mut seen = 0;
-    while !client.job("a").await.unwrap().results.is_some_and(|results| results.is_final()) {
-        seen = client.changes(seen).await.unwrap();
-    }
+    until_delivered(&desk).await;
     desk.run("gpuvine wait a").await;
     assert_eq!(desk.run("ls runs | wc -l").await, "2501\n");
     desk.mesh.stop().await.unwrap();
@@ -141,8 +146,9 @@ async fn each_version_of_a_file_that_all_elements_write_arrives() {
     let desk =
         Desk::new(&[("job.sh", "mkdir -p runs; echo $SLURM_ARRAY_TASK_ID >runs/top50-of-100")])
             .await;
-    let told =
-        desk.run("gpuvine submit -J a --array 1-200 --out runs sh job.sh; gpuvine wait a").await;
+    desk.run("gpuvine submit -J a --array 1-200 --out runs sh job.sh").await;
+    until_delivered(&desk).await;
+    let told = desk.run("gpuvine wait a").await;
     has(&told, "runs/top50-of-100 was already there; the version of ");
     assert_eq!(desk.run("cat runs/* | sort -u | wc -l").await, "200\n");
     desk.mesh.stop().await.unwrap();
@@ -153,7 +159,9 @@ async fn each_version_of_a_file_that_all_elements_write_arrives() {
 async fn a_result_that_a_later_element_of_its_batch_replaces_arrives() {
     let job = "mkdir -p runs; i=$SLURM_ARRAY_TASK_ID; echo $i >runs/$((i % 3 ? i : i - 1))";
     let desk = Desk::new(&[("job.sh", job)]).await;
-    desk.run("gpuvine submit -J a --array 1-200 --out runs sh job.sh; gpuvine wait a").await;
+    desk.run("gpuvine submit -J a --array 1-200 --out runs sh job.sh").await;
+    until_delivered(&desk).await;
+    desk.run("gpuvine wait a").await;
     assert_eq!(desk.run("cat runs/* | sort -u | wc -l").await, "200\n");
     desk.mesh.stop().await.unwrap();
 }
