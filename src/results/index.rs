@@ -115,6 +115,12 @@ impl Common {
             || file.is_symlink() || File::open(file).and_then(hash_file).ok() == self.content;
         self.stamp == Some(stamp.version()) || may_be_same && has_content()
     }
+
+    fn is_newer_than(&self, time: WallTime) -> bool {
+        self.stamp.is_some_and(|(_, (secs, nanos))| {
+            i128::from(secs) * 1000 + i128::from(nanos) / 1_000_000 > i128::from(time.0)
+        })
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -362,13 +368,15 @@ impl Known {
         let has_ended = |writer: &IndexedJob| {
             (writer.has_arrived || writer.is_given_up) && writer.arrived <= job.submitted
         };
+        // The index lacks a job that was only pulled, so the time of its file has to tell.
+        let is_earlier = writer.map_or_else(|| !common.is_newer_than(job.submitted), has_ended);
         if job.continues.contains(id) {
             Writer::Continued
         } else if writer.is_some_and(|writer| writer.continues.contains(&job.id)) {
             if common.is_outdated { Writer::Continued } else { Writer::Later }
         } else if id == job.id || job.submitted == WallTime::default() {
             Writer::Concurrent
-        } else if job.follows.contains(id) || writer.is_none_or(has_ended) {
+        } else if job.follows.contains(id) || is_earlier {
             Writer::Earlier
         } else {
             Writer::Concurrent
@@ -473,6 +481,26 @@ mod tests {
         let first = reader.job("a").unwrap();
         assert!(first.has_arrived);
         assert_eq!(reader.common(b"file", "a", &first), Some((deleted, Writer::Later)));
+    }
+
+    #[test]
+    fn the_file_of_an_unknown_job_is_earlier_only_if_it_was_here_at_the_submission() {
+        let folder = tempfile::tempdir().unwrap();
+        let index = ResultIndex::at(folder.path().join("index"));
+        let pulled = Common {
+            content: None,
+            stamp: Some((1, (5, 500_000_000))),
+            job: "pulled".into(),
+            is_outdated: false,
+            is_unasked: false,
+        };
+        index.set_common(b"file", pulled);
+
+        for (submitted, expected) in [(5_499, Writer::Concurrent), (5_500, Writer::Earlier)] {
+            let submitted = WallTime(submitted);
+            let job = IndexedJob { id: "a".into(), submitted, ..IndexedJob::default() };
+            assert_eq!(index.common(b"file", "a", &job).unwrap().1, expected);
+        }
     }
 
     #[test]
