@@ -10,8 +10,8 @@ use super::drain::only_copies;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
 use super::{autostart, leave, secret, slurm, ssh};
-use crate::api::client::Client;
-use crate::api::{Code, Drain, NodeStatus, NodeView, messages};
+use crate::api::client::{Client, ClientError};
+use crate::api::{Code, Drain, JobView, NodeStatus, NodeView, messages};
 use crate::client::folders_of_user;
 use crate::client::progress::{Progress as _, Question};
 use crate::config::{Paths, SYSTEM_SOCKET, machine};
@@ -183,9 +183,7 @@ async fn name_losses(
     }
     // The daemon of the whole machine stays, but needs the user's records to bring results home.
     if paths.socket != Path::new(SYSTEM_SOCKET) {
-        let of_machine = Client::new(SYSTEM_SOCKET);
-        let own = timeout(ANSWERS_WITHIN, of_machine.own_jobs()).await;
-        jobs.extend(own.map_err(|_| no_answer(Path::new(SYSTEM_SOCKET)))?.unwrap_or_default());
+        jobs.extend(jobs_on_daemon_of_machine(&Client::new(SYSTEM_SOCKET)).await?);
     }
     jobs.retain(|job| !job.state.is_ended());
     if !jobs.is_empty() {
@@ -203,6 +201,19 @@ async fn name_losses(
         printer.message(&format!("only this machine has your secrets: {names}"));
     }
     Ok(())
+}
+
+/// The list is empty if there is no such daemon, or if that daemon does not serve the user.
+async fn jobs_on_daemon_of_machine(client: &Client) -> Result<Vec<JobView>, Failure> {
+    match timeout(ANSWERS_WITHIN, client.own_jobs()).await {
+        Ok(Ok(jobs)) => Ok(jobs),
+        Ok(Err(ClientError::Unreachable { .. })) => Ok(Vec::new()),
+        Ok(Err(error)) if !error.is_temporary() => Ok(Vec::new()),
+        _ => {
+            let error = Code::NoAnswer.error("the daemon of this machine does not list your jobs");
+            Err(error.hint("try again, or ask an administrator to restart that daemon").into())
+        }
+    }
 }
 
 fn confirm(files: &[PathBuf], printer: &Printer) -> Result<bool, Failure> {
