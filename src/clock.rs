@@ -58,7 +58,12 @@ fn skipped() -> Option<Duration> {
 /// The time that a file gets if it is changed at this moment.
 pub(crate) fn file_time() -> WallTime {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::Realtime);
-    let millis = i128::from(time.tv_sec) * 1_000 + i128::from(time.tv_nsec) / 1_000_000;
+    of_file((time.tv_sec, time.tv_nsec))
+}
+
+/// The time of a file, which is given in seconds and nanoseconds.
+pub(crate) fn of_file((secs, nanos): (i64, i64)) -> WallTime {
+    let millis = i128::from(secs) * 1_000 + i128::from(nanos) / 1_000_000;
     WallTime(u64::try_from(millis).unwrap_or(0))
 }
 

@@ -117,9 +117,7 @@ impl Common {
     }
 
     fn is_newer_than(&self, time: WallTime) -> bool {
-        self.stamp.is_some_and(|(_, (secs, nanos))| {
-            i128::from(secs) * 1000 + i128::from(nanos) / 1_000_000 > i128::from(time.0)
-        })
+        self.stamp.is_some_and(|(_, changed)| clock::of_file(changed) > time)
     }
 }
 

@@ -75,8 +75,7 @@ struct End {
 
 impl End {
     fn is_before_change_of(self, file: &Metadata) -> bool {
-        let millis = file.ctime().saturating_mul(1_000) + file.ctime_nsec() / 1_000_000;
-        self.at < WallTime(millis.cast_unsigned())
+        self.at < clock::of_file((file.ctime(), file.ctime_nsec()))
     }
 }
 
