@@ -28,7 +28,7 @@ use crate::content::checkpoint::LARGE_FILE;
 use crate::content::{Open, PrivateFolders, Serve, hash};
 use crate::fs::lane::Lane;
 use crate::fs::logs::is_log;
-use crate::model::files::{Entry, FileHash, Manifest};
+use crate::model::files::{Entry, FileHash, Manifest, is_in_or_at};
 use crate::model::order::Order as _;
 use crate::model::shell_command::ShellCommand;
 use crate::model::text::printable;
@@ -266,20 +266,22 @@ impl Upload<'_> {
     }
 
     /// Tells the user that the command names a file that was not sent.
-    fn warn(&self, root: &Path, left_out: &[LeftOut]) {
+    fn warn(&self, root: &Path, manifest: &Manifest, left_out: &[LeftOut]) {
         for word in self.command {
             let Ok(path) = std::path::absolute(word) else { continue };
             let Some(path) = path.strip_prefix(root).ok().filter(|_| path.exists()) else {
                 continue;
             };
+            let named = path.as_os_str().as_bytes();
             // An ignored folder stays left out if only some of its files are results.
-            let is_inherited =
-                |results: &Chosen| results.inherited.contains(path.as_os_str().as_bytes());
+            let is_inherited = |results: &Chosen| results.inherited.contains(named);
             if self.start.supplies(path) || self.results.is_some_and(is_inherited) {
                 continue;
             }
             let cause = left_out.iter().find(|it| path.starts_with(&it.path));
             if let Some(LeftOut { path, why, .. }) = cause.filter(|it| !it.why.is_empty()) {
+                let mut files = manifest.entries.iter().filter(|it| it.kind.content().is_some());
+                let is_partly_sent = files.any(|file| is_in_or_at(&file.path, named));
                 let option = ShellCommand::new("--data").arg(path);
                 let (word, path) = (printable(&word.to_string_lossy()), printable(path));
                 // A link that leads out of the project.
@@ -289,7 +291,8 @@ impl Upload<'_> {
                     format!("`!{path}` in .gpuvineignore sends it")
                 };
                 let why = printable(why);
-                self.progress.message(&format!("{word} was not sent ({why}); {advice}"));
+                let fate = if is_partly_sent { "was sent only in part" } else { "was not sent" };
+                self.progress.message(&format!("{word} {fate} ({why}); {advice}"));
             }
         }
     }
@@ -319,7 +322,7 @@ impl Upload<'_> {
     fn tell(&self, project: &Project, manifest: &Manifest, way: &Way, left_out: &[LeftOut]) {
         let receipt = receipt(manifest, way, left_out, |path| self.counts(path).into());
         receipt.inspect(|receipt| receipt.tell("", self));
-        self.warn(&project.root, left_out);
+        self.warn(&project.root, manifest, left_out);
         self.warn_of_links(&project.root, left_out);
     }
 }

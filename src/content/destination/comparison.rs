@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
+use rustix::fs::Stat;
+
 use super::{Destination, Guard, content_of};
 use crate::content::{FetchError, Listing};
 use crate::fs::stamp::{Stamp, is_folder};
@@ -97,27 +99,47 @@ impl Destination {
         })
     }
 
+    /// Notes the results of the job that are here, at the paths that the index lacks.
+    pub(crate) fn note_arrived(&self, entries: &[Entry]) {
+        let unknown = entries.iter().filter(|entry| self.indexed(&entry.path).is_none());
+        for Entry { path, kind, .. } in unknown {
+            let Some((_, size)) = content_of(kind) else { continue };
+            let found = self.look(path).filter(|found| found.st_size.cast_unsigned() == size);
+            let common = found.and_then(|found| self.version_at(path, &found));
+            if let Some(common) = common.filter(|common| common.content == content_of(kind)) {
+                self.record(path, common);
+            }
+        }
+    }
+
     /// Notes that the job has newer versions of these files. The results of a job that starts with
     /// those versions may then replace the files.
     pub(crate) fn note_outdated(&self, entries: &[Entry]) {
-        let Some(Guard { index: Some(index), id: job, .. }) = &self.guard else { return };
         for entry @ Entry { path, .. } in entries {
             if self.replaces(path, entry)
                 && let Some(found) = self.look(path)
-                && let Some(content) = self.content(path, &found)
+                && let Some(common) = self.version_at(path, &found)
             {
-                let stamp = Stamp::from(&found);
-                index.set_common(
-                    path,
-                    Common {
-                        content: Some((content, stamp.size)),
-                        stamp: Some(stamp.version()),
-                        job: job.clone(),
-                        is_outdated: true,
-                        is_unasked: false,
-                    },
-                );
+                self.record(path, Common { is_outdated: true, ..common });
             }
+        }
+    }
+
+    /// The file that is here, as a version of the job.
+    fn version_at(&self, path: &[u8], found: &Stat) -> Option<Common> {
+        let stamp = Stamp::from(found);
+        Some(Common {
+            job: self.guard.as_ref()?.id.clone(),
+            content: Some((self.content(path, found)?, stamp.size)),
+            stamp: Some(stamp.version()),
+            is_outdated: false,
+            is_unasked: false,
+        })
+    }
+
+    fn record(&self, path: &[u8], common: Common) {
+        if let Some(Guard { index: Some(index), .. }) = &self.guard {
+            index.set_common(path, common);
         }
     }
 }

@@ -109,14 +109,13 @@ impl Search<'_> {
         paths: Vec<Vec<u8>>,
     ) -> Option<(Lender, Vec<Entry>)> {
         let job = self.ended(&indexed.id).await.ok()??;
-        if job.state == JobStatus::Lost
-            || job.array.is_some()
-            || self.client.is_any_node_away(&job).await
-        {
+        if job.state == JobStatus::Lost || job.array.is_some() {
             return None;
         }
-        let lender = self.list(indexed, &job, &[]).await.ok()?.ok();
-        let lender = lender.filter(|lender| !lender.lacks_part())?;
+        let lender = self.list_if_up(indexed, &job).await?;
+        if lender.lacks_part() {
+            return None;
+        }
 
         let equal = lender.blocking(move |destination, listing| {
             let listed = paths.iter().filter_map(|path| listing.manifest.find(path));

@@ -47,7 +47,12 @@ impl Search<'_> {
 
         let mut found = Vec::new();
         for job in own.iter().take(JOBS_MAX) {
-            found.extend(self.entry_of_own(job).await);
+            let Some(indexed) = self.as_submitted(job) else { continue };
+            let entry = self.entry_of_own(job, indexed.clone()).await;
+            if entry.as_ref().is_none_or(|entry| entry.has_arrived) {
+                Box::pin(self.restore_arrived(job, &indexed)).await;
+            }
+            found.extend(entry);
         }
         let ended = others.iter().filter(|job| job.state.is_ended()).take(JOBS_MAX);
         for (position, job) in ended.enumerate() {
@@ -69,8 +74,8 @@ impl Search<'_> {
         is_own.then_some(folder)
     }
 
-    /// `None` if the results of a job of this project have arrived. Its user may have deleted them.
-    async fn entry_of_own(&self, job: &JobView) -> Option<IndexedJob> {
+    /// The entry that the submission of a job of this project has written.
+    fn as_submitted(&self, job: &JobView) -> Option<IndexedJob> {
         let folder = self.folder_of(job)?;
         let patterns = patterns_of(job, &self.root, folder);
         let mut results = Results::of_new_files("".into(), folder.as_os_str().as_bytes());
@@ -79,13 +84,17 @@ impl Search<'_> {
             is_inferred: job.details.infers_results,
             ..IndexedJob::default()
         };
-        let is_plain = patterns.is_empty();
-        if !is_plain {
+        if !patterns.is_empty() {
             results.named.clone_from(&patterns);
             results.wanted = Wanted { patterns, bytes_max: u64::MAX, ..results.wanted };
         }
         indexed.results = results;
+        Some(indexed)
+    }
 
+    /// `None` if the results of a job of this project have arrived. Its user may have deleted them.
+    async fn entry_of_own(&self, job: &JobView, indexed: IndexedJob) -> Option<IndexedJob> {
+        let is_plain = indexed.results.named.is_empty();
         match Arrival::of(job, None) {
             Arrival::Coming | Arrival::Late => return Some(indexed),
             Arrival::Unknown if !job.state.is_ended() => return (!is_plain).then_some(indexed),
@@ -105,6 +114,23 @@ impl Search<'_> {
         }
         let items = self.client.items_of(&job.id, job.node.as_deref()).await;
         (items.first()?.1.kind == DiskKind::Undelivered && job.node.is_some()).then_some(indexed)
+    }
+
+    /// Lists the results of a job that are here again, as long as its nodes have them. Only the
+    /// index tells those from the other files that git ignores.
+    async fn restore_arrived(&self, job: &JobView, indexed: &IndexedJob) {
+        let has_files = job.state.is_ended() && job.files_removed.is_none();
+        // An intact index lacks the plain jobs that have written nothing.
+        let is_of_use = indexed.scope() != Scope::Plain || self.start.infers_results();
+        if !has_files || !is_of_use {
+            return;
+        }
+        let restore = async {
+            let lender = self.list_if_up(indexed, job).await?;
+            lender.blocking(|to, listing| to.note_arrived(&listing.manifest.entries)).await.ok()
+        };
+        let what = || format!("looking for the results of job {}", job.id);
+        self.notice().during(what, restore).await;
     }
 
     /// The entry of a job of another directory, if this project was copied from there before the
@@ -149,7 +175,6 @@ impl Search<'_> {
         // A copy that was made during the job may be meant to keep its step.
         let may_continue = !indexed.has_arrived
             && job.array.is_none()
-            && !self.client.is_any_node_away(job).await
             && self.has_version_of(&indexed, job).await == Some(true);
         if !may_continue {
             self.tell_meant_for(job, directory);
@@ -208,7 +233,7 @@ impl Search<'_> {
     }
 
     async fn has_version_of(&self, indexed: &IndexedJob, job: &JobView) -> Option<bool> {
-        let lender = self.list(indexed, job, &[]).await.ok()?.ok()?;
+        let lender = self.list_if_up(indexed, job).await?;
         let root = self.root.clone();
         let missing = lender.difference().await.ok()?.missing;
         let has_version = lender.blocking(move |destination, _| {

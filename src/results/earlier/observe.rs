@@ -339,6 +339,14 @@ impl Search<'_> {
         Download::new(results, indexed.clone(), Some(self.index.clone()))
     }
 
+    /// Asks the nodes of a job for its results, but waits for no node that is away.
+    pub(super) async fn list_if_up(&self, indexed: &IndexedJob, job: &JobView) -> Option<Lender> {
+        if self.client.is_any_node_away(job).await {
+            return None;
+        }
+        self.list(indexed, job, &[]).await.ok()?.ok()
+    }
+
     /// Asks the nodes of a job for its results, or only for these `kept` ones.
     pub(super) async fn list(
         &self,

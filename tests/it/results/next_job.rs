@@ -74,6 +74,32 @@ async fn without_the_index_the_daemon_knows_the_job_before() {
 }
 
 #[deadline::test]
+async fn without_the_index_ignored_results_go_to_the_next_job_and_other_ignored_files_do_not() {
+    let files = [
+        (".gitignore", "dist/"),
+        ("write.sh", "mkdir dist; date > dist/model"),
+        ("list.sh", "ls di*"),
+    ];
+    for first in ["--out dist", "--auto", ""] {
+        let desk = Desk::new(&files).await;
+        desk.run(&format!("gpuvine run {first} sh write.sh; date > dist/mine; {FORGET}")).await;
+        for _ in 0..2 {
+            assert_eq!(desk.run("gpuvine run -q --auto sh list.sh").await, "model\n", "{first}");
+        }
+        desk.mesh.stop().await.unwrap();
+    }
+}
+
+#[deadline::test]
+async fn an_ignored_folder_of_which_only_results_go_to_the_next_job_is_called_partly_sent() {
+    let desk = Desk::new(&[TRAIN, (".gitignore", "runs/"), ("runs/mine", "")]).await;
+    let run = "submit -J a --out runs/exp sh train.sh runs/exp; gpuvine wait a
+        gpuvine run --after a ls -R runs";
+    desk.prints(run, &["runs was sent only in part (.gitignore)", "model.pt"]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 async fn a_copy_of_the_project_continues_and_another_project_does_not() {
     let desk = with_results_on_node().await;
     let run = "gpuvine run --out runs sh train.sh runs";
