@@ -141,6 +141,9 @@ struct Known {
     /// Each value has the number of its record.
     jobs: BTreeMap<String, (usize, IndexedJob)>,
     files: BTreeMap<ByteBuf, (usize, Common)>,
+    /// What the previous file had. The index may be deleted during a download, which must still
+    /// treat all files of a checkpoint alike.
+    previous: Option<Box<Self>>,
 }
 
 impl ResultIndex {
@@ -226,6 +229,8 @@ impl ResultIndex {
         job: &IndexedJob,
     ) -> Option<(Common, Writer)> {
         self.read(|known| {
+            let is_listed = known.files.contains_key(Bytes::new(path));
+            let known = if is_listed { known } else { known.previous.as_deref()? };
             let (_, common) = known.files.get(Bytes::new(path))?;
             let writer = if common.job == id { Writer::Same } else { known.writer(common, job) };
             Some((common.clone(), writer))
@@ -385,7 +390,9 @@ impl Known {
     fn update(&mut self, path: &Path) -> io::Result<()> {
         let found = path.metadata()?;
         if found.ino() != self.inode || found.len() < self.offset {
-            *self = Self { inode: found.ino(), ..Self::default() };
+            let previous = Self { previous: None, ..std::mem::take(self) };
+            self.inode = found.ino();
+            self.previous = Some(Box::new(previous));
         }
         if found.len() == self.offset {
             return Ok(());
@@ -499,6 +506,28 @@ mod tests {
             let job = IndexedJob { id: "a".into(), submitted, ..IndexedJob::default() };
             assert_eq!(index.common(b"file", "a", &job).unwrap().1, expected);
         }
+    }
+
+    #[test]
+    fn a_download_keeps_what_it_has_read_of_an_index_that_is_deleted() {
+        let folder = tempfile::tempdir().unwrap();
+        let index = ResultIndex::at(folder.path().join("index"));
+        let version_of = |job: &str| Common {
+            content: None,
+            stamp: None,
+            job: job.into(),
+            is_outdated: false,
+            is_unasked: false,
+        };
+        let last_job = |path: &[u8]| Some(index.common(path, "b", &IndexedJob::default())?.0.job);
+        index.set_common(b"model.pt", version_of("a"));
+        index.set_common(b"optimizer.pt", version_of("a"));
+        assert_eq!(last_job(b"model.pt").as_deref(), Some("a"));
+
+        fs::remove_file(index.path()).unwrap();
+        index.set_common(b"model.pt", version_of("b"));
+        assert_eq!(last_job(b"model.pt").as_deref(), Some("b"));
+        assert_eq!(last_job(b"optimizer.pt").as_deref(), Some("a"));
     }
 
     #[test]
