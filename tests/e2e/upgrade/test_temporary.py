@@ -1,6 +1,9 @@
 """Released daemons never depend on a temporary node."""
 
+import contextlib
+import os
 import secrets
+from pathlib import Path
 
 import pytest
 from mesh import Mesh, until
@@ -12,8 +15,14 @@ NEW, POD = "server-new", "pod"
 
 
 def files_with(folder, text):
-    files = [file for file in folder.rglob("*") if file.is_file()]
-    return [file for file in files if text.encode() in file.read_bytes()]
+    """The daemon removes the folders of ended tasks during the search."""
+    found = []
+    for parent, _, names in os.walk(folder):
+        for file in (Path(parent, name) for name in names):
+            with contextlib.suppress(FileNotFoundError):
+                if file.is_file() and text.encode() in file.read_bytes():
+                    found.append(file)
+    return found
 
 
 def test_a_temporary_node_is_never_a_holder_a_home_or_the_controller(lab):
