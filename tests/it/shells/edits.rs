@@ -14,7 +14,7 @@ use crate::results::{gpuvine, project, read};
 use crate::support::{code, mesh, text};
 
 /// The job waits until `exec` tells it to end.
-const WAITS: &str = "mkfifo $HOME/end$GPUVINE_JOB_ID; read end < $HOME/end$GPUVINE_JOB_ID";
+const WAITS: &str = "mkfifo $TMPDIR/end; read end < $TMPDIR/end";
 
 /// A project on `beta`, whose jobs run on `alpha`.
 struct Desk {
@@ -48,7 +48,7 @@ impl Desk {
 
     async fn start(&mut self, options: &[&str]) {
         self.job = self.submit(options, WAITS).await;
-        self.until("test -p $HOME/end$GPUVINE_JOB_ID && echo yes", "yes\n").await;
+        self.until("test -p $TMPDIR/end && echo yes", "yes\n").await;
     }
 
     async fn exec(&self, script: &str) -> String {
@@ -90,7 +90,7 @@ impl Desk {
 
     /// Lets the job succeed. Returns what `wait` says.
     async fn end(&self) -> String {
-        self.call(&["exec", &self.job, "--", "sh", "-c", "echo > $HOME/end$GPUVINE_JOB_ID"]).await;
+        self.call(&["exec", &self.job, "--", "sh", "-c", "echo > $TMPDIR/end"]).await;
         let (code, _, told) = self.call(&["wait", &self.job]).await;
         assert_eq!(code, 0, "{told}");
         told
