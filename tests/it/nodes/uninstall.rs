@@ -33,7 +33,9 @@ async fn it_names_the_losses_and_then_leaves_only_the_files_of_the_user() {
     let drained = alpha.run_as("ada", "gpuvine drain; gpuvine start 2>&1; gpuvine undrain").await;
     assert!(drained.contains("takes no jobs: gpuvine undrain"), "{drained}");
 
-    let hidden = "cd .local/state/gpuvine; mv gpuvine.sock other.sock; status=0
+    // The daemon would replace a missing socket, so a file takes its place in one step.
+    let hidden = "cd .local/state/gpuvine; ln gpuvine.sock other.sock; status=0
+        touch plain; mv plain gpuvine.sock
         gpuvine uninstall --yes || status=$?; mv other.sock gpuvine.sock; exit $status";
     let hidden = alpha.try_as("ada", hidden).await;
     assert!(code(&hidden) == 1 && text(&hidden.stderr).contains("a daemon uses"), "{hidden:?}");
