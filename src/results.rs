@@ -23,9 +23,11 @@
 //!
 //! The index (`index.rs`) stores the accounts and the hashes of one project. Without the index, a
 //! result may get a second name, and `rebuild.rs` asks the nodes what they keep. No file is lost.
+//! `coverage.rs` says which results a new index may lack.
 
 pub(crate) mod account;
 pub(crate) mod arrival;
+pub(crate) mod coverage;
 pub(crate) mod download;
 pub(crate) mod earlier;
 pub(crate) mod index;

@@ -67,6 +67,10 @@ impl Stamp {
         split(self.changed)
     }
 
+    pub(crate) const fn modified_at(&self) -> FileTime {
+        split(self.modified)
+    }
+
     /// The part that identifies a version of the file in lists on the disk.
     pub(crate) const fn version(&self) -> (u64, FileTime) {
         (self.inode, self.changed_at())

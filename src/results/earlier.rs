@@ -6,6 +6,7 @@ mod discover;
 mod lacking;
 mod observe;
 pub(crate) mod recent;
+mod restore;
 
 use std::path::PathBuf;
 

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteBuf, Bytes};
 
 use super::account::Account;
+use super::coverage::Coverage;
 use super::rule::Writer;
 use super::scope::Scope;
 use crate::best_effort;
@@ -130,6 +131,9 @@ enum Record {
     GivenUp(String),
     Account(String, WallTime, Account),
     File(ByteBuf, Common),
+    Coverage(Coverage),
+    /// A job is later than all that were added so far.
+    Latest(String),
 }
 
 #[derive(Debug, Default)]
@@ -141,6 +145,7 @@ struct Known {
     /// Each value has the number of its record.
     jobs: BTreeMap<String, (usize, IndexedJob)>,
     files: BTreeMap<ByteBuf, (usize, Common)>,
+    coverage: Coverage,
     /// What the previous file had. The index may be deleted during a download, which must still
     /// treat all files of a checkpoint alike.
     previous: Option<Box<Self>>,
@@ -158,6 +163,23 @@ impl ResultIndex {
     /// Changes with each record.
     pub(crate) fn version(&self) -> Option<(u64, u64)> {
         self.path.metadata().ok().map(|found| (found.ino(), found.len()))
+    }
+
+    /// Creates the file unless it exists. The index covers the jobs from then on.
+    pub(super) fn create(&self) {
+        best_effort::log("create", &self.path, self.open_to_append().map(drop));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.read(|known| known.jobs.is_empty() && known.files.is_empty())
+    }
+
+    pub(crate) fn coverage(&self) -> Coverage {
+        self.read(|known| known.coverage.clone())
+    }
+
+    pub(super) fn set_coverage(&self, coverage: Coverage) {
+        self.add(&Record::Coverage(coverage));
     }
 
     /// The jobs in the order of their submission.
@@ -184,7 +206,7 @@ impl ResultIndex {
     }
 
     /// The last result that has arrived at a path, unless a job has deleted it.
-    pub(super) fn result_at(&self, path: &[u8]) -> Option<Common> {
+    pub(crate) fn result_at(&self, path: &[u8]) -> Option<Common> {
         let last = self.read(|known| Some(known.files.get(Bytes::new(path))?.1.clone()));
         last.filter(|common| common.content.is_some())
     }
@@ -255,6 +277,13 @@ impl ResultIndex {
         }
     }
 
+    /// Puts a job behind all others, if the index has that job.
+    pub(super) fn make_latest(&self, id: &str) {
+        if self.read(|known| known.jobs.contains_key(id)) {
+            self.add(&Record::Latest(id.to_owned()));
+        }
+    }
+
     /// Notes that the download of a job has ended.
     pub(crate) fn set_account(&self, id: &str, account: &Account) {
         let is_news =
@@ -288,13 +317,19 @@ impl ResultIndex {
     }
 
     fn append(&self, record: &Record) -> io::Result<File> {
-        let mut file = File::options().append(true).open(&self.path).or_else(|_| {
-            let folder = self.path.parent().ok_or(io::ErrorKind::InvalidInput)?;
-            DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-            File::options().append(true).create(true).open(&self.path)
-        })?;
+        let mut file = self.open_to_append()?;
         file.write_all(record.line().as_bytes())?;
         Ok(file)
+    }
+
+    fn open_to_append(&self) -> io::Result<File> {
+        File::options().append(true).open(&self.path).or_else(|_| {
+            let folder = self.path.parent().ok_or(io::ErrorKind::InvalidInput)?;
+            DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+            let mut file = File::options().append(true).create(true).open(&self.path)?;
+            file.write_all(Record::Coverage(Coverage::new(clock::wall())).line().as_bytes())?;
+            Ok(file)
+        })
     }
 
     fn shorten(&self) -> io::Result<()> {
@@ -308,7 +343,8 @@ impl ResultIndex {
                 latest(&known.jobs, KEPT_JOBS).map(|(_, job)| Record::Job(job.clone().into()));
             let files = latest(&known.files, KEPT_FILES);
             let files = files.map(|(path, common)| Record::File(path.clone(), common.clone()));
-            let text: String = jobs.chain(files).map(|record| record.line()).collect();
+            let all = jobs.chain(files).chain([Record::Coverage(known.coverage.clone())]);
+            let text: String = all.map(|record| record.line()).collect();
             (text, known.offset, known.inode)
         });
         if inode != old.metadata()?.ino() {
@@ -416,6 +452,12 @@ impl Known {
         match record {
             Record::Job(job) => _ = self.jobs.insert(job.id.clone(), (self.records, *job)),
             Record::File(path, common) => _ = self.files.insert(path, (self.records, common)),
+            Record::Coverage(coverage) => self.coverage = coverage,
+            Record::Latest(id) => {
+                if let Some((number, _)) = self.jobs.get_mut(&id) {
+                    *number = self.records;
+                }
+            }
             Record::GivenUp(id) => {
                 if let Some((_, job)) = self.jobs.get_mut(&id) {
                     job.is_given_up = true;
@@ -486,6 +528,22 @@ mod tests {
         let first = reader.job("a").unwrap();
         assert!(first.has_arrived);
         assert_eq!(reader.common(b"file", "a", &first), Some((deleted, Writer::Later)));
+    }
+
+    #[test]
+    fn a_rewrite_keeps_the_coverage_and_the_order_of_the_jobs() {
+        let folder = tempfile::tempdir().unwrap();
+        let index = ResultIndex::at(folder.path().join("index"));
+        for id in ["later", "earlier"] {
+            index.add_job(IndexedJob { id: id.into(), ..IndexedJob::default() }).unwrap();
+        }
+        index.make_latest("later");
+        let since = index.coverage().since;
+
+        index.shorten().unwrap();
+        let ids: Vec<_> = index.jobs().into_iter().map(|job| job.id).collect();
+        assert_eq!(ids, ["earlier", "later"]);
+        assert!(index.coverage().is_new && index.coverage().since == since);
     }
 
     #[test]

@@ -124,18 +124,19 @@ pub(crate) fn has_only_unasked(folder: &Path) -> bool {
 /// may then replace a file that only equals a result, as a local run would.
 pub(crate) fn start_index(root: &Path) {
     follow_rename(root);
-    if index_of(root).path().exists() {
+    if !index_of(root).is_empty() {
         return;
     }
-    for own in KINDS.map(|of| of(root)).iter().filter(|own| !own.path().exists()) {
-        for (path, common) in equal_results(root, latest_indexes(own.path().extension())) {
+    index_of(root).create();
+    for own in KINDS.map(|of| of(root)).iter().filter(|own| own.is_empty()) {
+        for (path, common) in equal_results(root, &latest_indexes(own.path().extension())) {
             own.set_common(&path, common);
         }
     }
 }
 
 /// The indexes with this extension that were written last, the latest first.
-fn latest_indexes(extension: Option<&OsStr>) -> Vec<PathBuf> {
+fn latest_indexes(extension: Option<&OsStr>) -> Vec<ResultIndex> {
     let mut indexes = BTreeSet::new();
     for entry in fs::read_dir(folder()).into_iter().flatten().flatten() {
         if entry.path().extension() == extension
@@ -145,13 +146,14 @@ fn latest_indexes(extension: Option<&OsStr>) -> Vec<PathBuf> {
             indexes.insert((changed, entry.path()));
         }
     }
-    indexes.into_iter().rev().take(ORIGINALS_MAX).map(|(_, path)| path).collect()
+    let latest = indexes.into_iter().rev().map(|(_, path)| open(path));
+    latest.filter(|index| !index.is_empty()).take(ORIGINALS_MAX).collect()
 }
 
 /// The results in these indexes that a project has at the same path, with the same content.
-fn equal_results(root: &Path, indexes: Vec<PathBuf>) -> BTreeMap<ByteBuf, Common> {
+fn equal_results(root: &Path, indexes: &[ResultIndex]) -> BTreeMap<ByteBuf, Common> {
     let mut equal = BTreeMap::new();
-    for (path, common) in indexes.into_iter().flat_map(|index| open(index).larger_than(0)) {
+    for (path, common) in indexes.iter().flat_map(|index| index.larger_than(0)) {
         let file = root.join(OsStr::from_bytes(&path));
         let Ok(stamp) = file.metadata().map(|found| Stamp::from(&found)) else { continue };
         // The file may be the user's own input, which only equals a result of another project.
@@ -179,7 +181,7 @@ fn follow_rename(root: &Path) {
             return;
         }
         for [old, new] in KINDS.map(|of| [of(&old_root), of(root)]) {
-            if !old_root.exists() && old.path().exists() && !new.path().exists() {
+            if !old_root.exists() && old.path().exists() && new.is_empty() {
                 best_effort::rename(old.path(), new.path());
             }
         }

@@ -10,6 +10,7 @@ mod left_out;
 mod newest;
 mod stream;
 mod unasked;
+mod unlisted;
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;

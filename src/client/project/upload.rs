@@ -123,6 +123,8 @@ impl Upload<'_> {
                 let writer_of = writers_in(&project.root, &inherited.jobs.ids);
                 inherited.add_to(&writer_of, &mut found, (&project.root, &places), earlier)
             });
+            let unlisted =
+                earlier.and_then(|earlier| found.unlisted_results(&project.root, &places, earlier));
             let left_out = found.left_out.clone();
             OnceIgnored::default().update(&project.root, &left_out);
             let results = found.results.clone();
@@ -148,7 +150,7 @@ impl Upload<'_> {
             match end {
                 End::Done(way) => {
                     upload.tell(project, &manifest, &way, &left_out);
-                    warning.inspect(|warning| self.progress.message(warning));
+                    warning.iter().chain(&unlisted).for_each(|line| self.progress.message(line));
                     let folder = BASE64.encode(project.folder.as_os_str().as_bytes());
                     let files = Some(SubmitFiles { manifest: hash.to_string(), folder });
                     return Ok(Sent { files, manifest, results });

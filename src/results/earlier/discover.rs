@@ -1,4 +1,4 @@
-//! Fills an empty index from what the daemon knows: the index may have been deleted, or the project
+//! Fills a new index from what the daemon knows: the index may have been deleted, or the project
 //! may be a copy of another one.
 
 use std::ffi::OsStr;
@@ -33,63 +33,58 @@ const ARRIVED_WITHIN_MS: u64 = 60_000;
 impl Search<'_> {
     /// Adds the user's jobs that may have newer results than this directory.
     pub(super) async fn discover(&self) {
-        if self.index.jobs().iter().any(|job| job.scope() != Scope::Plain) {
+        let has_job_with_results = self.index.jobs().iter().any(|job| job.scope() != Scope::Plain);
+        if has_job_with_results && !self.index.coverage().is_new {
             return;
         }
-        let mut listed = self.client.own_jobs().await.unwrap_or_default();
-        listed.retain(|job| job.details.service.is_none() && self.index.job(&job.id).is_none());
+        let Ok(mut listed) = self.client.own_jobs().await else { return };
+        listed.retain(|job| job.details.service.is_none());
         listed.order_by_key(|job| std::cmp::Reverse(job.submitted.clone()));
         // A list does not have the directories.
-        let shown = listed.iter().take(SHOWN_MAX).map(|job| self.client.job(&job.id));
+        let (latest, older) = listed.split_at(listed.len().min(SHOWN_MAX));
+        let shown = latest.iter().map(|job| self.client.job(&job.id));
         let jobs: Vec<_> = join_all(shown).await.into_iter().flatten().collect();
+        let unknown = jobs.iter().filter(|job| self.index.job(&job.id).is_none());
         let (own, others): (Vec<_>, Vec<_>) =
-            jobs.iter().partition(|job| self.folder_of(job).is_some());
+            unknown.partition(|job| self.as_submitted(job).is_some());
 
         let mut found = Vec::new();
         for job in own.iter().take(JOBS_MAX) {
             let Some(indexed) = self.as_submitted(job) else { continue };
-            let entry = self.entry_of_own(job, indexed.clone()).await;
-            if entry.as_ref().is_none_or(|entry| entry.has_arrived) {
-                Box::pin(self.restore_arrived(job, &indexed)).await;
-            }
-            found.extend(entry);
+            found.extend(self.entry_of_own(job, indexed).await);
         }
         let ended = others.iter().filter(|job| job.state.is_ended()).take(JOBS_MAX);
         for (position, job) in ended.enumerate() {
             found.extend(self.entry_of_original(job, position < lacking::JOBS_MAX).await);
         }
-        for job in found.iter().rev() {
-            self.index.add_if_new(job);
+
+        let coverage = Box::pin(self.restore(&jobs, older)).await;
+        self.add_in_order(&found, latest);
+        self.index.set_coverage(coverage);
+    }
+
+    /// Adds jobs to the index, which may already have later ones. `listed` begins with the latest.
+    fn add_in_order(&self, found: &[IndexedJob], listed: &[JobView]) {
+        let entry = |job: &JobView| found.iter().find(|entry| entry.id == job.id);
+        for job in listed.iter().rev().skip_while(|job| entry(job).is_none()) {
+            match entry(job) {
+                Some(entry) => self.index.add_if_new(entry),
+                None => self.index.make_latest(&job.id),
+            }
         }
     }
 
-    /// Where a job has started in this project, if it has.
-    fn folder_of<'a>(&self, job: &'a JobView) -> Option<&'a Path> {
-        let directory = Path::new(job.command_line.as_ref()?.directory.as_ref()?);
+    /// The path of a directory in this project. `None` if it does not belong to this project.
+    pub(super) fn folder_of<'a>(&self, directory: &'a Path) -> Option<&'a Path> {
         let folder = directory.strip_prefix(&self.root).ok()?;
         // Another project may be below this one.
         let mut between = directory.ancestors().take_while(|above| *above != self.root);
-        let is_own = !between.any(|above| above.join(".git").exists())
-            && option_values(job, "--chdir=").next().is_none();
-        is_own.then_some(folder)
+        (!between.any(|above| above.join(".git").exists())).then_some(folder)
     }
 
-    /// The entry that the submission of a job of this project has written.
-    fn as_submitted(&self, job: &JobView) -> Option<IndexedJob> {
-        let folder = self.folder_of(job)?;
-        let patterns = patterns_of(job, &self.root, folder);
-        let mut results = Results::of_new_files("".into(), folder.as_os_str().as_bytes());
-        let mut indexed = IndexedJob {
-            id: job.id.clone(),
-            is_inferred: job.details.infers_results,
-            ..IndexedJob::default()
-        };
-        if !patterns.is_empty() {
-            results.named.clone_from(&patterns);
-            results.wanted = Wanted { patterns, bytes_max: u64::MAX, ..results.wanted };
-        }
-        indexed.results = results;
-        Some(indexed)
+    /// The entry that the submission of a job has written. `None` for a job of another project.
+    pub(super) fn as_submitted(&self, job: &JobView) -> Option<IndexedJob> {
+        Some(entry_for(job, &self.root, self.folder_of(directory_of(job)?)?))
     }
 
     /// `None` if the results of a job of this project have arrived. Its user may have deleted them.
@@ -114,23 +109,6 @@ impl Search<'_> {
         }
         let items = self.client.items_of(&job.id, job.node.as_deref()).await;
         (items.first()?.1.kind == DiskKind::Undelivered && job.node.is_some()).then_some(indexed)
-    }
-
-    /// Lists the results of a job that are here again, as long as its nodes have them. Only the
-    /// index tells those from the other files that git ignores.
-    async fn restore_arrived(&self, job: &JobView, indexed: &IndexedJob) {
-        let has_files = job.state.is_ended() && job.files_removed.is_none();
-        // An intact index lacks the plain jobs that have written nothing.
-        let is_of_use = indexed.scope() != Scope::Plain || self.start.infers_results();
-        if !has_files || !is_of_use {
-            return;
-        }
-        let restore = async {
-            let lender = self.list_if_up(indexed, job).await?;
-            lender.blocking(|to, listing| to.note_arrived(&listing.manifest.entries)).await.ok()
-        };
-        let what = || format!("looking for the results of job {}", job.id);
-        self.notice().during(what, restore).await;
     }
 
     /// The entry of a job of another directory, if this project was copied from there before the
@@ -219,14 +197,14 @@ impl Search<'_> {
     }
 
     /// Whether another directory has most of the entries at the top of this project.
-    fn has_entries_of(&self, other: &Path) -> bool {
+    pub(super) fn has_entries_of(&self, other: &Path) -> bool {
         let entries = self.root.read_dir().into_iter().flatten().flatten();
         let names = entries.map(|entry| entry.file_name()).filter(|name| name != ".git");
         let (same, own): (Vec<_>, Vec<_>) = names.partition(|name| other.join(name).exists());
         same.len() > own.len()
     }
 
-    fn time_of_birth(&self) -> Option<WallTime> {
+    pub(super) fn time_of_birth(&self) -> Option<WallTime> {
         let birth = self.root.metadata().ok()?.created().ok()?.duration_since(UNIX_EPOCH).ok()?;
         // The times of files are coarser than the clock.
         Some(WallTime(u64::try_from(birth.as_millis()).ok()? + 10))
@@ -245,5 +223,27 @@ impl Search<'_> {
             })
         });
         has_version.await.ok()
+    }
+}
+
+/// Where a job was submitted. `None` if it has run in a directory of its node.
+pub(super) fn directory_of(job: &JobView) -> Option<&Path> {
+    let directory = Path::new(job.command_line.as_ref()?.directory.as_ref()?);
+    option_values(job, "--chdir=").next().is_none().then_some(directory)
+}
+
+/// The entry of a job that was submitted in this folder of a project.
+pub(super) fn entry_for(job: &JobView, root: &Path, folder: &Path) -> IndexedJob {
+    let patterns = patterns_of(job, root, folder);
+    let mut results = Results::of_new_files("".into(), folder.as_os_str().as_bytes());
+    if !patterns.is_empty() {
+        results.named.clone_from(&patterns);
+        results.wanted = Wanted { patterns, bytes_max: u64::MAX, ..results.wanted };
+    }
+    IndexedJob {
+        id: job.id.clone(),
+        results,
+        is_inferred: job.details.infers_results,
+        ..IndexedJob::default()
     }
 }

@@ -90,6 +90,82 @@ async fn without_the_index_ignored_results_go_to_the_next_job_and_other_ignored_
     }
 }
 
+/// A project whose job `write.sh` writes into an ignored folder that no rule infers.
+const IGNORED_RESULTS: [(&str, &str); 3] = [
+    (".gitignore", "dist/\nprivate/"),
+    ("write.sh", "mkdir -p dist; date > dist/model"),
+    ("list.sh", "ls di*/* pri*/* 2>&-; true"),
+];
+
+const UNLISTED: &str = "the job starts without the ignored files in dist/, which earlier jobs may";
+
+#[deadline::test]
+async fn each_job_names_the_ignored_results_that_neither_the_index_nor_a_node_lists() {
+    for first in ["--out dist", "--auto", ""] {
+        let desk = Desk::new(&IGNORED_RESULTS).await;
+        desk.run(&format!(
+            "gpuvine run -J a {first} sh write.sh; gpuvine clean -y a; {FORGET}
+            gpuvine run --fresh --out other true; gpuvine run --out other true
+            mkdir private; date > private/notes"
+        ))
+        .await;
+        for _ in 0..2 {
+            let told = desk.run("gpuvine run -q --auto sh list.sh").await;
+            assert!(told.contains(UNLISTED) && told.lines().count() == 1, "{first}: {told}");
+        }
+        assert_eq!(desk.run("gpuvine run -q --out dist sh list.sh").await, "dist/model\n");
+        assert_eq!(desk.run("rm -r dist; gpuvine run -q --auto sh list.sh").await, "");
+        desk.mesh.stop().await.unwrap();
+    }
+}
+
+#[deadline::test]
+async fn the_ignored_results_of_a_job_before_many_others_are_named() {
+    let desk = Desk::new(&IGNORED_RESULTS).await;
+    let run = format!(
+        "gpuvine run sh write.sh; {FORGET}; mkdir ../other; cd ../other
+        seq 32 | xargs -P 4 -n 1 gpuvine run -q --gpus 0 --no-upload true"
+    );
+    desk.run(&run).await;
+    desk.prints("gpuvine run -q --auto sh list.sh", &[UNLISTED]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn an_intact_index_casts_no_doubt_on_ignored_files() {
+    let desk = Desk::new(&IGNORED_RESULTS).await;
+    // Neither job brings a file, and their node cannot say so afterwards.
+    let run = "gpuvine run -J a --no-upload touch file
+        gpuvine run -J b sh -c 'mkdir __pycache__; touch __pycache__/a.pyc'
+        gpuvine clean -y a b; sh write.sh";
+    desk.run(run).await;
+    assert_eq!(desk.run("gpuvine run -q --auto sh list.sh").await, "");
+    desk.prints(&format!("{FORGET}; gpuvine run -q --auto sh list.sh"), &[UNLISTED]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_deleted_index_is_rebuilt_also_if_another_job_has_begun_the_new_one() {
+    let begin = [
+        "gpuvine run --fresh --out other true".to_owned(),
+        "gpuvine run --out other true".to_owned(),
+        format!(
+            "gpuvine submit -J b --hold --out other touch other; {FORGET}
+            gpuvine release b; gpuvine wait b"
+        ),
+        "cp -r . ../copy; cd ../copy".to_owned(),
+    ];
+    for begin in begin {
+        let desk = Desk::new(&IGNORED_RESULTS).await;
+        let run = format!(
+            "gpuvine run -q sh write.sh; {FORGET}; {{ {begin}; }} > /dev/null 2>&1
+            gpuvine run -q --auto sh list.sh"
+        );
+        assert_eq!(desk.run(&run).await, "dist/model\n", "{begin}");
+        desk.mesh.stop().await.unwrap();
+    }
+}
+
 #[deadline::test]
 async fn an_ignored_folder_of_which_only_results_go_to_the_next_job_is_called_partly_sent() {
     let desk = Desk::new(&[TRAIN, (".gitignore", "runs/"), ("runs/mine", "")]).await;
