@@ -53,7 +53,7 @@ impl Search<'_> {
         self.as_submitted(job).or_else(|| {
             // A copy of the project gets its list from the index of the original.
             let has_had_index = has_results(job)
-                || Submission::read(&job.id).is_some_and(|it| it.version.is_some());
+                || Submission::read(&job.id).is_some_and(|record| record.version.is_some());
             let is_copy = self.time_of_birth() >= Some(submitted) && self.has_entries_of(directory);
             (has_had_index && is_copy).then(|| entry_for(job, directory, Path::new("")))
         })
@@ -88,8 +88,10 @@ impl Search<'_> {
 
 /// When a job was submitted. `None` if it has not run, and so has no results.
 fn submission_if_run(job: &JobView) -> Option<WallTime> {
-    let has_run = job.node.is_some() || job.array.is_some();
-    job.submitted.as_ref().filter(|_| has_run)?.parse().ok()
+    if job.node.is_none() && job.array.is_none() {
+        return None;
+    }
+    job.submitted.as_ref()?.parse().ok()
 }
 
 /// Whether the project of a directory has an index that is older than a submission.
