@@ -19,9 +19,11 @@ class Witnesses:
         with (self.folder / "log").open("rb") as log:
             log.seek(self.known_bytes)
             for line in log:
-                if line.endswith(b"\n"):
-                    self.known.append({**json.loads(line), "at": self.known_bytes})
-                    self.known_bytes += len(line)
+                # A job is writing this line, and the next read would return only its rest.
+                if not line.endswith(b"\n"):
+                    break
+                self.known.append({**json.loads(line), "at": self.known_bytes})
+                self.known_bytes += len(line)
         return [it for it in self.known if it["kind"] == kind and job in (None, it["job"])]
 
     def now(self):
