@@ -14,7 +14,9 @@ use super::{Search, lacking};
 use crate::api::disk::DiskKind;
 use crate::api::{JobView, Results};
 use crate::client::project::Tracked;
+use crate::model::id::whole_job;
 use crate::model::order::Order as _;
+use crate::model::outside::OUTSIDE;
 use crate::model::results::Wanted;
 use crate::model::time::WallTime;
 use crate::results::arrival::Arrival;
@@ -22,13 +24,10 @@ use crate::results::index::{Common, IndexedJob};
 use crate::results::indexes::{index_of, index_with};
 use crate::results::rebuild::account_from_node;
 use crate::results::scope::Scope;
-use crate::results::wanted::{has_results, option_values, patterns_of};
+use crate::results::wanted::{option_values, patterns_of};
 
 /// So many of the user's latest jobs are looked at, whatever their project.
 const SHOWN_MAX: usize = 32;
-
-/// How long after the end of a job its results are usually here.
-const ARRIVED_WITHIN_MS: u64 = 60_000;
 
 impl Search<'_> {
     /// Adds the user's jobs that may have newer results than this directory.
@@ -116,8 +115,9 @@ impl Search<'_> {
     async fn entry_of_original(&self, job: &JobView, is_latest: bool) -> Option<IndexedJob> {
         let directory = Path::new(job.command_line.as_ref()?.directory.as_ref()?);
         let Some((root, indexed)) = index_with(job) else {
-            if is_latest && self.may_be_early_copy(job, directory) {
-                self.tell_meant_for(job, directory);
+            // Without the index of that directory, nothing tells what the copy lacks.
+            if is_latest && self.uncovered(job).is_some() {
+                self.tell_meant_for("may start", job, directory);
             }
             return None;
         };
@@ -131,8 +131,8 @@ impl Search<'_> {
         let is_alike = out_paths(&indexed).any(|path| self.selection.reaches(path));
         if !is_newer && is_latest && self.time_of_birth() >= Some(indexed.submitted) {
             Box::pin(self.tell_lacking_in_copy(&indexed, &index_of(root))).await;
-            if is_alike && self.has_older_results(root, &job.id) {
-                self.tell_meant_for(job, directory);
+            if is_alike && self.lacks_results_of(root, &job.id) {
+                self.tell_meant_for("starts", job, directory);
             }
         }
         if !is_alike || !is_newer || job.node.is_none() && job.array.is_none() {
@@ -155,41 +155,29 @@ impl Search<'_> {
             && job.array.is_none()
             && self.has_version_of(&indexed, job).await == Some(true);
         if !may_continue {
-            self.tell_meant_for(job, directory);
+            self.tell_meant_for("starts", job, directory);
             return None;
         }
         Some(indexed)
     }
 
-    /// Whether this project may have been copied from `directory` while the results of a job were
-    /// on their way there. Without the index of that directory, only the times can tell.
-    fn may_be_early_copy(&self, job: &JobView, directory: &Path) -> bool {
-        let time = |text: &Option<String>| text.as_ref()?.parse::<WallTime>().ok();
-        let has_arrived_by = time(&job.ended).map(|ended| WallTime(ended.0 + ARRIVED_WITHIN_MS));
-        let birth = self.time_of_birth();
-        let is_on_way = matches!(Arrival::of(job, None), Arrival::Coming | Arrival::Late);
-        has_results(job)
-            && birth >= time(&job.submitted)
-            && (is_on_way || birth <= has_arrived_by)
-            && self.has_entries_of(directory)
-    }
-
-    /// Whether this project has an older file where `original` has a result of a job. A copy of an
-    /// early copy is younger than the results that it lacks.
-    fn has_older_results(&self, original: &Path, job: &str) -> bool {
+    /// Whether `original` has a result of a job that the new job wants, and this project has an
+    /// older file or none. A copy of an early copy is younger than the results that it lacks.
+    fn lacks_results_of(&self, original: &Path, job: &str) -> bool {
         let modified = |root: &Path, path: &[u8]| {
             root.join(OsStr::from_bytes(path)).metadata().and_then(|it| it.modified()).ok()
         };
-        let files = index_of(original).files_in(b"");
-        files.iter().filter(|(_, common)| common.job == job).any(|(path, _)| {
-            let times = modified(&self.root, path).zip(modified(original, path));
-            times.is_some_and(|(here, there)| here < there)
+        index_of(original).files_in(b"").iter().any(|(path, common)| {
+            whole_job(&common.job) == job
+                && self.selection.has(path)
+                && modified(&self.root, path) < modified(original, path)
         })
     }
 
-    fn tell_meant_for(&self, job: &JobView, directory: &Path) {
+    /// `starts` is "starts" or "may start".
+    fn tell_meant_for(&self, starts: &str, job: &JobView, directory: &Path) {
         self.progress.message(&format!(
-            "the job starts without the results of job {}, which were meant for {}; if this is a \
+            "the job {starts} without the results of job {}, which were meant for {}; if this is a \
              copy of that directory, first run: gpuvine pull {0} --to .",
             job.id,
             directory.display()
@@ -199,7 +187,9 @@ impl Search<'_> {
     /// Whether another directory has most of the entries at the top of this project.
     pub(super) fn has_entries_of(&self, other: &Path) -> bool {
         let entries = self.root.read_dir().into_iter().flatten().flatten();
-        let names = entries.map(|entry| entry.file_name()).filter(|name| name != ".git");
+        let names = entries.map(|entry| entry.file_name());
+        // The options of the new job may just have created the second folder.
+        let names = names.filter(|name| name != ".git" && name != OUTSIDE);
         let (same, own): (Vec<_>, Vec<_>) = names.partition(|name| other.join(name).exists());
         same.len() > own.len()
     }

@@ -38,7 +38,7 @@ impl Search<'_> {
     }
 
     /// The entry of a job whose results may be here, although no index lists them.
-    fn uncovered(&self, job: &JobView) -> Option<IndexedJob> {
+    pub(super) fn uncovered(&self, job: &JobView) -> Option<IndexedJob> {
         let submitted = submission_if_run(job)?;
         let directory = directory_of(job)?;
         let is_covered = is_covered(directory, submitted);

@@ -161,7 +161,7 @@ async fn a_deleted_index_is_rebuilt_also_if_another_job_has_begun_the_new_one() 
             "gpuvine run -q sh write.sh; {FORGET}; {{ {begin}; }} > /dev/null 2>&1
             gpuvine run -q --auto sh list.sh"
         );
-        assert_eq!(desk.run(&run).await, "dist/model\n", "{begin}");
+        assert_eq!(desk.run(&run).await.lines().last(), Some("dist/model"), "{begin}");
         desk.mesh.stop().await.unwrap();
     }
 }
@@ -184,6 +184,17 @@ async fn a_copy_of_the_project_continues_and_another_project_does_not() {
         .await;
     desk.prints(run, &["from step 2"]).await;
     desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_copy_of_an_early_copy_names_the_results_that_it_lacks() {
+    let run = "gpuvine run -q --out runs sh train.sh runs";
+    for (forget, told) in [("true", "the job starts without"), (FORGET, "may start without")] {
+        let desk = Desk::new(&[TRAIN]).await;
+        let copy = format!("cp -a . ../early; {run}; {forget}; cp -a ../early ../copy; cd ../copy");
+        desk.prints(&format!("{copy}; {run}"), &[&format!("{told} the results of job")]).await;
+        desk.mesh.stop().await.unwrap();
+    }
 }
 
 #[deadline::test]
