@@ -255,6 +255,14 @@ impl<'a> TaskFiles<'a> {
                         tries += 1;
                         continue;
                     }
+                    // Another download of the job has removed or placed an incomplete file.
+                    Err(FetchError::Disk(error))
+                        if error.kind() == std::io::ErrorKind::NotFound && tries < TRIES =>
+                    {
+                        tracing::debug!(%error, "an incomplete file is gone; trying again");
+                        tries += 1;
+                        continue;
+                    }
                     Err(FetchError::Changed(_, path)) => {
                         return Err(failed(&format!("`{path}` changes all the time")));
                     }
