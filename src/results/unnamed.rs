@@ -64,8 +64,10 @@ async fn describe(
         );
     }
     let account = account_of(&job.id);
-    let is_index_lost =
-        account.is_none() && index_with(&job).is_none() && Submission::read(&job.id).is_some();
+    // Only a rebuilt entry has kept files that `account_of` does not find.
+    let is_index_lost = account.is_none()
+        && index_with(&job).is_none_or(|(_, indexed)| !indexed.account.kept.is_empty())
+        && Submission::read(&job.id).is_some();
     let infers_all = job.details.infers_results;
     if is_index_lost && infers_all && Arrival::of(&job, None) == Arrival::Ended {
         let account = timeout(NAMED_WITHIN / 2, account_from_node(client, &job, Scope::Agreed));

@@ -107,7 +107,11 @@ impl Search<'_> {
             return Some(IndexedJob { has_arrived: true, account, ..indexed });
         }
         let items = self.client.items_of(&job.id, job.node.as_deref()).await;
-        (items.first()?.1.kind == DiskKind::Undelivered && job.node.is_some()).then_some(indexed)
+        if items.first()?.1.kind == DiskKind::Undelivered && job.node.is_some() {
+            return Some(indexed);
+        }
+        Box::pin(self.tell_lacking_without_index(&indexed)).await;
+        None
     }
 
     /// The entry of a job of another directory, if this project was copied from there before the

@@ -187,6 +187,31 @@ async fn a_copy_of_the_project_continues_and_another_project_does_not() {
 }
 
 #[deadline::test]
+async fn a_rebuilt_index_still_names_the_files_that_earlier_jobs_have_left_on_their_nodes() {
+    let desk = Desk::new(&[("write.sh", "mkdir -p build; date > build/$1"), ("no.sh", "")]).await;
+    let run = format!(
+        "gpuvine run --out runs sh write.sh best.pt; {FORGET}; gpuvine run -q --auto sh no.sh"
+    );
+    desk.prints(&run, &["the job starts without build"]).await;
+
+    desk.run("submit -J a --array 0-1 sh write.sh kernel.c; gpuvine wait a").await;
+    desk.run(&format!("{FORGET}; gpuvine run -q --auto sh no.sh")).await;
+    desk.prints("gpuvine wait a", &["build", "gpuvine pull"]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_download_continues_if_another_one_removes_its_incomplete_file() {
+    let desk = Desk::new(&[TRAIN]).await;
+    let run = "gpuvine run -J a --out runs sh train.sh runs 30000000; rm -r runs
+        gpuvine pull a &
+        until rm runs/.gpuvine-begun-* 2>&- || test -e runs/model.pt; do :; done
+        wait $!; wc -c < runs/model.pt";
+    desk.prints(run, &["\n30000000\n"]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 async fn a_copy_of_an_early_copy_names_the_results_that_it_lacks() {
     let run = "gpuvine run -q --out runs sh train.sh runs";
     for (forget, told) in [("true", "the job starts without"), (FORGET, "may start without")] {
