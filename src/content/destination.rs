@@ -39,6 +39,7 @@ pub(crate) use self::guard::Guard;
 use self::guard::content_of;
 use self::own::Own;
 use self::staging::Staging;
+use self::sweep::mark_complete;
 use super::Appendix;
 use super::hash_start;
 use super::incoming::Target;
@@ -399,15 +400,12 @@ impl Target for Destination {
     }
 
     fn keep(&mut self, entry: &Entry, file: File, new: Self::New) -> io::Result<()> {
+        let (folder, name, path) = new;
+        let name = mark_complete(&folder, name, &file).map_err(|error| explain(&path, &error))?;
         // Closing writes the file on NFS. Its lock has to last until it has its name.
         let _locked = file.try_clone();
         drop(file);
-        let placed = self.stage(&new.0, &new.1, &new.2, entry);
-        placed.map_err(|error| {
-            let explained = explain(&new.2, &error);
-            self.discard(new);
-            explained
-        })
+        self.stage(&folder, &name, &path, entry).inspect_err(|_| self.discard((folder, name, path)))
     }
 
     fn begun(&mut self, entry: &Entry) -> Option<(File, Self::New)> {

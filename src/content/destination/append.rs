@@ -1,7 +1,7 @@
 //! Adds to the files that have only grown. Only their new bytes are sent, and a program that has
 //! one open, such as TensorBoard or `tail -f`, reads on.
 
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io::{self, Read as _, Seek as _};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -89,7 +89,8 @@ impl Destination {
         let is_alone =
             FileType::from_raw_mode(found.st_mode) == FileType::RegularFile && found.st_nlink == 1;
         // An interrupted transfer has found that the file here is not its beginning.
-        let is_begun = self.begun_name(entry, 0).is_some_and(|name| exists(&folder, &name));
+        let begun = [self.begun_name(entry, 0), self.complete_name(entry)];
+        let is_begun = begun.iter().flatten().any(|name| exists(&folder, name));
         let is_shorter = found.st_size.cast_unsigned() < size;
         let here = join(split(&entry.path).0, &name);
         if is_begun || !is_alone || !is_shorter || !self.replaces(&here, entry) {
@@ -135,7 +136,9 @@ impl Target for Shorter {
 
     fn keep(&mut self, entry: &Entry, mut new: File, name: Self::New) -> io::Result<()> {
         self.discard(name);
-        if Stamp::from(&fstat(&self.file)?) != Stamp::from(&self.about) {
+        // Two downloads must not both add the new bytes.
+        let is_locked = matches!(self.file.try_lock(), Err(TryLockError::WouldBlock));
+        if is_locked || Stamp::from(&fstat(&self.file)?) != Stamp::from(&self.about) {
             return Ok(());
         }
         new.rewind()?;

@@ -36,7 +36,11 @@ impl Destination {
                 Err(Errno::NOENT) if create => {
                     let is_private = self.state.lock().private_folders.has(here);
                     let mode = if is_private { PRIVATE } else { Mode::from_raw_mode(0o777) };
-                    mkdirat(&at, name, mode)?;
+                    match mkdirat(&at, name, mode) {
+                        // Another download has just created the folder.
+                        Err(Errno::EXIST) => {}
+                        created => created?,
+                    }
                     if self.scope() == Scope::Plain {
                         self.set_common(&[here, b"/"].concat(), None, None);
                     }

@@ -10,7 +10,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rustix::fs::{AtFlags, renameat, unlinkat};
+use rustix::fs::{AtFlags, renameat, statat, unlinkat};
 
 use super::{Destination, exists, explain};
 use crate::content::checkpoint::{
@@ -94,7 +94,7 @@ impl Destination {
         for index in missing {
             let entry = &manifest.entries[index as usize];
             let above = split(&entry.path).0;
-            if let Some(name) = self.begun_name(entry, 0)
+            if let Some(name) = self.complete_name(entry)
                 && let Ok(folder) = self.folder(above, false)
                 && self.has(&folder, &name, &entry.kind)
                 && let Some(_locked) = self.take_begun(&folder, &name)
@@ -116,12 +116,14 @@ impl Destination {
         path: &[u8],
         entry: &Entry,
     ) -> io::Result<()> {
-        let Some(staging) = &self.staging else {
+        let place = || {
             if exists(folder, split(path).1) {
                 open_file_below(folder, name, None)?.0.sync_data()?;
             }
-            return self.place(folder, name, path, entry);
+            self.place(folder, name, path, entry)
         };
+        let place = || place().map_err(|error| explain(path, &error));
+        let Some(staging) = &self.staging else { return place() };
         let mut staging = staging.lock();
         let staged = (entry.clone(), name.to_vec());
         match self.group_of(path).and_then(|folder| staging.groups.get_mut(folder)) {
@@ -131,7 +133,7 @@ impl Destination {
                 staging.add_ready(complete)
             }
             None if exists(folder, split(path).1) => staging.add_ready(vec![staged]),
-            None => self.place(folder, name, path, entry),
+            None => place(),
         }
     }
 
@@ -161,8 +163,10 @@ impl Destination {
             return self.sync();
         }
         files.into_iter().try_for_each(|(entry, name)| {
-            let folder = self.folder(split(&entry.path).0, false)?;
-            open_file_below(&folder, name, None)?.0.sync_data()
+            let folder = self.folder(split(&entry.path).0, false);
+            let file = folder.and_then(|folder| open_file_below(&folder, name, None));
+            file.and_then(|(file, _)| file.sync_data())
+                .map_err(|error| explain(&entry.path, &error))
         })
     }
 
@@ -175,6 +179,9 @@ impl Destination {
             if !folders.contains_key(above) {
                 folders.insert(above, self.folder(above, false)?);
             }
+            // Another download of the job may have removed the file.
+            let found = statat(&folders[above], new.as_slice(), AtFlags::SYMLINK_NOFOLLOW);
+            found.map_err(|error| explain(&entry.path, &error.into()))?;
             let name = self.choose_name(&folders[above], new, &entry.path, entry);
             let name = name.map_err(|error| explain(&entry.path, &error))?;
             named.extend(name.map(|name| (above, entry, new, name)));

@@ -5,7 +5,8 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use rustix::fs::{AtFlags, Dir, Mode, OFlags, openat, statat};
+use rustix::fs::{AtFlags, Dir, Mode, OFlags, fstat, openat, renameat, statat};
+use rustix::io::Errno;
 
 use super::{Destination, State, exists};
 use crate::best_effort;
@@ -21,6 +22,8 @@ const BEGUN_ABANDONED_SECS: i64 = 14 * ABANDONED_SECS;
 /// Begins and ends the name of a file that a later transfer can continue. The name has no job in
 /// it, so `run`, `pull` and `cp` continue each other's files.
 const BEGUN: [&[u8]; 2] = [b".gpuvine-begun-", b".part"];
+/// Ends that name once the file is complete. No transfer writes to a file with such a name.
+const COMPLETE: &[u8] = b"-complete.part";
 /// How long a transfer waits for the lock of its beginning. Bytes of the transfer before it may
 /// still be on their way, and a child process shares the lock until it has started its program.
 const RELEASED_WITHIN: Duration = Duration::from_secs(3);
@@ -40,6 +43,11 @@ impl Destination {
     pub(super) fn begun_name(&self, entry: &Entry, from: u64) -> Option<Vec<u8>> {
         let version = begun::name(entry, &(&entry.kind, from))?.to_string();
         Some([&self.begun_prefix(entry), &version.as_bytes()[..16], BEGUN[1]].concat())
+    }
+
+    /// The name for the complete content of a large entry, while it waits for other files.
+    pub(super) fn complete_name(&self, entry: &Entry) -> Option<Vec<u8>> {
+        as_complete(&self.begun_name(entry, 0)?)
     }
 
     /// Takes over what earlier transfers have left of any version of an entry, in the folder with
@@ -141,4 +149,20 @@ impl Destination {
             }
         }
     }
+}
+
+/// Renames a beginning that has become complete, and returns its name. The file waits for others
+/// without a lock, so another transfer could replace it with a new beginning under the first name.
+pub(super) fn mark_complete(folder: &OwnedFd, name: Vec<u8>, file: &File) -> io::Result<Vec<u8>> {
+    let Some(complete) = as_complete(&name) else { return Ok(name) };
+    if statat(folder, name.as_slice(), AtFlags::SYMLINK_NOFOLLOW)?.st_ino != fstat(file)?.st_ino {
+        return Err(Errno::NOENT.into());
+    }
+    renameat(folder, name, folder, complete.as_slice())?;
+    Ok(complete)
+}
+
+/// `None` if the name is not that of a beginning.
+fn as_complete(name: &[u8]) -> Option<Vec<u8>> {
+    Some([name.strip_suffix(BEGUN[1])?, COMPLETE].concat())
 }

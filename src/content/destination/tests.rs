@@ -154,6 +154,74 @@ async fn a_repeated_delivery_leaves_nothing_behind() {
     assert_eq!(names, [".gpuvine-job-8-1-0", "a", "b"]);
 }
 
+const SHARDS: [&str; 2] = ["step-1/model.pt", "step-1/optimizer.pt"];
+
+/// A download that expects these files, each with the same content.
+fn download(to: &Path, paths: &[&str], content: &[u8]) -> (Destination, Manifest) {
+    let size = content.len() as u64;
+    let kind = Kind::File { hash: hash(content), size, executable: false, private: false };
+    let entries = paths.iter().map(|path| Entry::new(path.as_bytes(), kind.clone())).collect();
+    let manifest = Manifest { entries, ..Manifest::default() };
+    let mut download = destination(to, &[""]).guard(given(&[]));
+    download.missing(&manifest).unwrap();
+    (download, manifest)
+}
+
+fn receive(to: &mut Destination, entry: &Entry, content: &[u8]) -> io::Result<()> {
+    let (mut file, new) = to.create(entry)?;
+    io::Write::write_all(&mut file, content)?;
+    to.keep(entry, file, new)
+}
+
+#[test]
+fn a_file_that_another_download_has_begun_again_does_not_get_its_name() {
+    let place = place(&[]);
+    let content = vec![7; 1 << 20];
+    let (mut first, manifest) = download(&place.to, &SHARDS, &content);
+    let [model, optimizer] = &manifest.entries[..] else { panic!() };
+    let (mut file, new) = first.create(model).unwrap();
+    let (mut second, _) = download(&place.to, &SHARDS, &content);
+    io::Write::write_all(&mut file, &content).unwrap();
+    first.keep(model, file, new).unwrap();
+
+    second.remove_begun(&manifest);
+    let _incomplete = second.create(model).unwrap();
+    receive(&mut first, optimizer, &content).unwrap();
+    assert_eq!(SHARDS.map(|path| place.to.join(path).metadata().unwrap().len()), [1 << 20; 2]);
+}
+
+#[test]
+fn a_file_that_is_removed_while_it_arrives_gives_its_name_to_no_other_file() {
+    let place = place(&[]);
+    let content = vec![7; 1 << 20];
+    let (mut first, manifest) = download(&place.to, &["log"], &content);
+    let (mut second, _) = download(&place.to, &["log"], &content);
+    let log = &manifest.entries[0];
+    let (mut file, new) = first.create(log).unwrap();
+    io::Write::write_all(&mut file, &content).unwrap();
+
+    unlinkat(&new.0, new.1.as_slice(), AtFlags::empty()).unwrap();
+    let _incomplete = second.create(log).unwrap();
+    assert_eq!(first.keep(log, file, new).unwrap_err().kind(), io::ErrorKind::NotFound);
+    assert!(!place.to.join("log").exists());
+}
+
+#[test]
+fn no_file_of_a_checkpoint_gets_its_name_if_one_was_removed_while_it_waited() {
+    let place = place(&[]);
+    let (mut to, manifest) = download(&place.to, &[SHARDS[0], SHARDS[1], "step-1/rng.pt"], b"new");
+    receive(&mut to, &manifest.entries[0], b"new").unwrap();
+    let (file, new) = to.create(&manifest.entries[1]).unwrap();
+    let name = new.1.clone();
+    to.keep(&manifest.entries[1], file, new).unwrap();
+
+    unlinkat(open(&place.to.join("step-1")), name, AtFlags::empty()).unwrap();
+    let error = receive(&mut to, &manifest.entries[2], b"new").unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::NotFound);
+    assert_eq!(error.to_string().matches("cannot write").count(), 1, "{error}");
+    assert!(!place.to.join(SHARDS[0]).exists());
+}
+
 /// Later, a program of the user would write through it.
 #[tokio::test]
 async fn links_to_other_files_of_the_user_are_refused() {
@@ -375,6 +443,19 @@ async fn only_the_new_bytes_of_a_file_that_has_grown_are_sent() {
     assert_eq!(sent, [(vec![0], 2), (vec![1], 2), (vec![1], 7)]);
     assert_eq!(io::read_to_string(&mut reader).unwrap(), "1234567");
     assert_eq!(read(place.to.join("rewritten")), "abcdefg");
+}
+
+#[tokio::test]
+async fn a_file_that_another_download_is_extending_gets_no_further_bytes() {
+    let place = place(&[("log", "1234567")]);
+    fs::write(place.to.join("log"), "12345").unwrap();
+    let mut other = File::options().append(true).open(place.to.join("log")).unwrap();
+    other.lock().unwrap();
+
+    let to = destination(&place.to, &[""]).guard(given(&[("log", "12345")]));
+    send(&all_of(&place.from), &to).await.unwrap();
+    io::Write::write_all(&mut other, b"67").unwrap();
+    assert_eq!(read(place.to.join("log")), "1234567");
 }
 
 /// The transfer of a running job is dropped when that job ends, but its thread goes on.
