@@ -253,7 +253,7 @@ impl Sender<'_> {
         let results = start.results().cloned();
         let resumed =
             Box::pin(Resumed::find(&start, self.client, self.progress, self.quiet)).await?;
-        if project.is_some_and(|project| index_of(&project.root).version() != draft.index_version) {
+        if project.map(|project| index_of(&project.root).version()) != draft.index_version {
             // Results have arrived since the project was listed.
             scan = None;
         }

@@ -142,6 +142,8 @@ struct Known {
     inode: u64,
     offset: u64,
     records: usize,
+    /// The number of the last record about a job or a file.
+    last_change: usize,
     /// Each value has the number of its record.
     jobs: BTreeMap<String, (usize, IndexedJob)>,
     files: BTreeMap<ByteBuf, (usize, Common)>,
@@ -160,9 +162,9 @@ impl ResultIndex {
         &self.path
     }
 
-    /// Changes with each record.
-    pub(crate) fn version(&self) -> Option<(u64, u64)> {
-        self.path.metadata().ok().map(|found| (found.ino(), found.len()))
+    /// Changes with each record about a job or a file.
+    pub(crate) fn version(&self) -> (u64, usize) {
+        self.read(|known| (known.inode, known.last_change))
     }
 
     /// Creates the file unless it exists. The index covers the jobs from then on.
@@ -449,6 +451,9 @@ impl Known {
 
     fn apply(&mut self, record: Record) {
         self.records += 1;
+        if !matches!(record, Record::Coverage(_)) {
+            self.last_change = self.records;
+        }
         match record {
             Record::Job(job) => _ = self.jobs.insert(job.id.clone(), (self.records, *job)),
             Record::File(path, common) => _ = self.files.insert(path, (self.records, common)),

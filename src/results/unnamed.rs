@@ -54,7 +54,7 @@ async fn describe(
     is_brief: bool,
 ) -> Option<String> {
     let (_, job) = client.find(job).await.ok()?;
-    if !job.state.is_ended() || job.node.is_none() && job.array.is_none() {
+    if !job.state.is_ended() || !job.has_run() {
         return None;
     }
     if job.details.has_lost_unnamed {

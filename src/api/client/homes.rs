@@ -382,6 +382,11 @@ impl Client {
 }
 
 impl JobView {
+    /// Whether the job may have written files. The view of an array names no node.
+    pub(crate) const fn has_run(&self) -> bool {
+        self.node.is_some() || self.array.is_some()
+    }
+
     /// Whether a user would mean this job by the path or the name of a script.
     pub(crate) fn runs_script(&self, named: &str) -> bool {
         self.command_line.as_ref().is_some_and(|line| line.runs_script(named))

@@ -187,7 +187,7 @@ async fn deliver(
 
     let pipeline = args.pipeline.clone().unwrap_or_default();
     let shared = Box::pin(shared_paths(&pipeline, &job, client)).await;
-    if job.node.is_none() && job.array.is_none() && !args.early {
+    if !job.has_run() && !args.early {
         // It may be the last job of a path that others have written.
         if !pipeline.shared.is_empty() {
             shared?;

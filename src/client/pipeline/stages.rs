@@ -140,9 +140,8 @@ impl Stages {
             }
         }
         self.has_foreign |= is_foreign || pipeline.has_foreign;
-        let has_run = job.node.is_some() || job.array.is_some();
         let is_here = job.state.is_ended()
-            && (!has_run
+            && (!job.has_run()
                 || !is_foreign && has_results(job) && is_all_here(job, root, client).await);
         let is_on_way = !job.state.is_ended() || job.results == Some(DeliveryState::Coming);
         let folder =

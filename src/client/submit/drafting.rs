@@ -39,7 +39,7 @@ pub(crate) struct Draft {
     pub(super) others: Option<OtherJobs>,
     /// The list of the project, and the version that the project's index had before it was made.
     pub(super) scan: Option<Scan>,
-    pub(super) index_version: Option<(u64, u64)>,
+    pub(super) index_version: Option<(u64, usize)>,
     /// The list of packages, relative to the folder in which the command starts.
     pub(super) list: Option<PathBuf>,
     /// The place of the user's virtual environment in the project.
@@ -75,8 +75,7 @@ impl Sender<'_> {
                 Box::pin(recent.add_kept(root, self.client)).await;
             }
         }
-        let index_version =
-            named.project.as_ref().and_then(|project| index_of(&project.root).version());
+        let index_version = named.project.as_ref().map(|project| index_of(&project.root).version());
         let (mut scan, mut decision) =
             Box::pin(self.observe_and_decide(&job, &named, &recent)).await?;
         task.names_leftovers = decision.names_leftovers && !self.quiet;

@@ -96,7 +96,7 @@ impl Search<'_> {
                 Box::pin(self.tell_lacking_without_index(&indexed)).await;
                 return None;
             }
-            _ if job.files_removed.is_some() || job.node.is_none() && job.array.is_none() => {
+            _ if job.files_removed.is_some() || !job.has_run() => {
                 return None;
             }
             _ => {}
@@ -139,7 +139,7 @@ impl Search<'_> {
                 self.tell_meant_for("starts", job, directory);
             }
         }
-        if !is_alike || !is_newer || job.node.is_none() && job.array.is_none() {
+        if !is_alike || !is_newer || !job.has_run() {
             return None;
         }
 

@@ -105,6 +105,6 @@ fn latest(index: &ResultIndex) -> Vec<IndexedJob> {
 
 async fn arrival_of_ended(id: &str, index: &ResultIndex, client: &Client) -> Option<Arrival> {
     let job = client.job(id).await.ok().filter(|job| job.state.is_ended())?;
-    let has_run = job.node.is_some() || job.array.is_some();
-    (has_run && job.files_removed.is_none()).then(|| Arrival::of(&job, index.job(id).as_ref()))
+    (job.has_run() && job.files_removed.is_none())
+        .then(|| Arrival::of(&job, index.job(id).as_ref()))
 }

@@ -88,7 +88,7 @@ impl Search<'_> {
 
 /// When a job was submitted. `None` if it has not run, and so has no results.
 fn submission_if_run(job: &JobView) -> Option<WallTime> {
-    if job.node.is_none() && job.array.is_none() {
+    if !job.has_run() {
         return None;
     }
     job.submitted.as_ref()?.parse().ok()
