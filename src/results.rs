@@ -23,7 +23,7 @@
 //!
 //! The index (`index.rs`) stores the accounts and the hashes of one project. Without the index, a
 //! result may get a second name, and `rebuild.rs` asks the nodes what they keep. No file is lost.
-//! `coverage.rs` says which results a new index may lack.
+//! `coverage.rs` says which results a new index, or a copy of a project, may lack.
 
 pub(crate) mod account;
 pub(crate) mod arrival;

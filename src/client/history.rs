@@ -32,6 +32,7 @@ use crate::model::shell_command::ShellCommand;
 use crate::model::sweep::Sweep;
 use crate::model::text::printable;
 use crate::model::time::{Duration, WallTime};
+use crate::results::coverage::IndexMark;
 
 /// How many submissions stay, and for how long.
 const KEPT_MAX: usize = 10_000;
@@ -75,6 +76,8 @@ pub(crate) struct Submission {
     pub(crate) time_limit_secs: Option<u64>,
     /// When it was submitted, by the clock that gives files their times.
     pub(crate) at: WallTime,
+    /// `None` outside of a project, and before 0.5.0.
+    pub(crate) index: Option<IndexMark>,
     pub(crate) code: code::Fingerprint,
     /// The path and the text of each `.gitignore` and `.gpuvineignore`, for `gpuvine sync`.
     pub(crate) rule_files: Vec<(OsString, String)>,
@@ -140,11 +143,16 @@ impl Submission {
         Self::read_in(&folder(), job)
     }
 
+    /// All submissions, by the ids of their jobs. Blocks.
+    pub(crate) fn all() -> BTreeMap<String, Self> {
+        let folder = folder();
+        let read = |job: String| Self::read_in(&folder, &job).map(|submission| (job, submission));
+        ids_in(&folder).filter_map(read).collect()
+    }
+
     /// The submissions of versions before 0.5.0. Blocks.
     pub(crate) fn all_of_old_versions() -> Vec<Self> {
-        let folder = folder();
-        let all = ids_in(&folder).filter_map(|job| Self::read_in(&folder, &job));
-        all.filter(|submission| submission.version.is_none()).collect()
+        Self::all().into_values().filter(|submission| submission.version.is_none()).collect()
     }
 
     fn read_in(folder: &Path, job: &str) -> Option<Self> {

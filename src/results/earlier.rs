@@ -5,6 +5,7 @@ mod borrow;
 mod discover;
 mod lacking;
 mod observe;
+mod original;
 pub(crate) mod recent;
 mod restore;
 
@@ -30,6 +31,7 @@ use crate::clock::TRY_AGAIN;
 use crate::content::Selection;
 use crate::model::compat::features::Release;
 use crate::model::pipeline::Lent;
+use crate::model::time::WallTime;
 
 /// Most bytes of the lent paths, which are a part of the job's record.
 const PATH_BYTES_MAX: usize = 24_000;
@@ -120,6 +122,8 @@ impl Resumed {
             selection: Selection::new(&results.wanted.patterns).map_err(std::io::Error::other)?,
         };
         Box::pin(search.discover()).await;
+        search.tell_missed();
+        Box::pin(search.tell_lacking_of_unindexed()).await;
         let mut lenders = Vec::new();
         for (watched, action) in Box::pin(search.plan()).await?.into_iter().rev() {
             resumed.job.follows.extend(watched.has_ended().then(|| watched.indexed.id.clone()));
@@ -196,6 +200,13 @@ impl Resumed {
 impl Search<'_> {
     fn notice(&self) -> Notice<'_> {
         Notice::new(self.progress, self.quiet)
+    }
+
+    /// The jobs of this project that were submitted since a time.
+    fn jobs_since(&self, time: WallTime) -> Vec<IndexedJob> {
+        let mut jobs = self.index.jobs();
+        jobs.retain(|job| job.submitted >= time);
+        jobs
     }
 
     /// Observes the open jobs until the plan waits for none of them. The latest job comes first.

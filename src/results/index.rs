@@ -117,7 +117,7 @@ impl Common {
         self.stamp == Some(stamp.version()) || may_be_same && has_content()
     }
 
-    fn is_newer_than(&self, time: WallTime) -> bool {
+    pub(super) fn is_newer_than(&self, time: WallTime) -> bool {
         self.stamp.is_some_and(|(_, changed)| clock::of_file(changed) > time)
     }
 }
@@ -170,6 +170,11 @@ impl ResultIndex {
     /// Creates the file unless it exists. The index covers the jobs from then on.
     pub(super) fn create(&self) {
         best_effort::log("create", &self.path, self.open_to_append().map(drop));
+    }
+
+    /// Whether the file exists, and has existed at this time.
+    pub(super) fn has_existed_at(&self, time: WallTime) -> bool {
+        self.path.exists() && self.read(|known| known.coverage.since <= time)
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -21,6 +21,7 @@ use crate::content::hash;
 use crate::fs::stamp::Stamp;
 use crate::model::id::whole_job;
 use crate::model::pipeline::SharedPath;
+use crate::model::time::WallTime;
 
 /// A new project may be a copy of one of so many projects that have had jobs last.
 const ORIGINALS_MAX: usize = 8;
@@ -133,6 +134,13 @@ pub(crate) fn start_index(root: &Path) {
             own.set_common(&path, common);
         }
     }
+}
+
+/// When the folder of a project was created. `None` if its file system does not say.
+pub(super) fn time_of_birth(root: &Path) -> Option<WallTime> {
+    let birth = root.metadata().ok()?.created().ok()?.duration_since(UNIX_EPOCH).ok()?;
+    // The times of files are coarser than the clock.
+    Some(WallTime(u64::try_from(birth.as_millis()).ok()? + 10))
 }
 
 /// The indexes with this extension that were written last, the latest first.

@@ -7,10 +7,11 @@ use crate::api::{ExpectedEnd, Submit, SubmitAfter};
 use crate::client::history::{Submission, has_input};
 use crate::client::inference::Decision;
 use crate::client::job::JobOptions;
-use crate::client::project::is_summary;
 use crate::client::project::upload::Sent;
+use crate::client::project::{Project, is_summary};
 use crate::model::compat::task::TaskOptions;
 use crate::model::files::{Entry, Kind};
+use crate::results::coverage::IndexMark;
 
 /// Lets a job that repeats some elements of an array continue that array. It comes after the
 /// array, so the jobs after it get the results of both, and its own replace the older ones.
@@ -25,6 +26,9 @@ pub(super) fn continue_array(submission: Option<&Submission>, submit: &mut Submi
 pub(super) fn note_options(submission: &mut Submission, options: &JobOptions, submit: &Submit) {
     submission.after = submit.after.iter().take(options.after.len()).cloned().collect();
     submission.begin = options.begin;
+    // Also a job that gets no project may have files that its user pulls into the project.
+    let project = Project::locate(options).ok().flatten();
+    submission.index = project.map(|project| IndexMark::of(&project.root));
     submission.sweep.clone_from(&submit.details.sweep);
     submission.priority = submit.priority;
     submission.time_limit_secs = submit.time_limit.map(|limit| limit.secs);

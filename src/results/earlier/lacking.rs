@@ -14,7 +14,9 @@ use crate::model::files::{ancestors, is_in_or_at};
 use crate::model::folder::resolve;
 use crate::model::outside::below_outside;
 use crate::model::text::printable_bytes;
+use crate::results::coverage::{Coverage, Unindexed};
 use crate::results::index::{IndexedJob, ResultIndex};
+use crate::results::indexes::index_of;
 use crate::results::scope::{Scope, is_from_outside};
 use crate::results::unnamed::unnamed_paths;
 use crate::runtime::{FROM_TEMPORARY, RESCUED};
@@ -44,18 +46,24 @@ impl Search<'_> {
         }
     }
 
-    /// The same for a job of the directory of which this project is a copy. `index` is that of the
-    /// other directory.
-    pub(super) async fn tell_lacking_in_copy(&self, job: &IndexedJob, index: &ResultIndex) {
-        let mut paths = self.lacking_of(job, index).await;
-        let kept = self.kept_of(job).into_iter().filter(|kept| !kept.path.is_empty());
-        paths.extend(kept.map(|kept| kept.path.to_vec()));
-        self.tell(job, &paths);
-    }
-
-    /// The same for a job with `--out` whose results have arrived, and that the index lacks.
-    pub(super) async fn tell_lacking_without_index(&self, job: &IndexedJob) {
-        self.tell(job, &self.lacking_of(job, &self.index).await);
+    /// The same for the jobs that the index lacks, as long as they are among the latest.
+    pub(super) async fn tell_lacking_of_unindexed(&self) {
+        let Coverage { unindexed, searched, .. } = self.index.coverage();
+        let later = if unindexed.is_empty() { Vec::new() } else { self.jobs_since(searched) };
+        if later.len() >= JOBS_MAX || later.iter().any(|job| job.is_fresh) {
+            return;
+        }
+        let lacking = unindexed.iter().map(async |Unindexed { job, original }| {
+            let index = index_of(original.as_ref().unwrap_or(&self.root));
+            let mut paths = self.lacking_of(job, &index).await;
+            let kept = self.kept_of(job).into_iter().map(|kept| kept.path.to_vec());
+            // The account is that of the search, and the user may have pulled the files since.
+            paths.extend(kept.filter(|path| !path.is_empty() && !self.has_got(path, searched)));
+            (job, paths)
+        });
+        for (job, paths) in join_all(lacking).await {
+            self.tell(job, &paths);
+        }
     }
 
     /// Names the kept files of a job whose nodes cannot pass them on.

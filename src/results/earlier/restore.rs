@@ -1,6 +1,7 @@
 //! Lists the results of the jobs that are older than the index. Only the index tells those from the
 //! other files that git ignores.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use serde_bytes::ByteBuf;
@@ -11,64 +12,92 @@ use super::observe::{JOBS_MAX, out_paths};
 use crate::api::JobView;
 use crate::client::history::Submission;
 use crate::clock;
+use crate::model::order::Order as _;
 use crate::model::time::WallTime;
-use crate::results::coverage::{Coverage, Gap};
+use crate::results::coverage::{Gap, IndexMark};
 use crate::results::index::IndexedJob;
-use crate::results::indexes::{index_of, index_with};
+use crate::results::indexes::{index_of, index_with, time_of_birth};
 use crate::results::wanted::has_results;
 
 impl Search<'_> {
-    /// Asks the nodes of the `latest` jobs, and returns what the index covers then. The views of
-    /// the `older` jobs lack their directories.
-    pub(super) async fn restore(&self, latest: &[JobView], older: &[JobView]) -> Coverage {
+    /// Asks the nodes of the latest jobs, and returns what stays unlisted then. The views of the
+    /// `older` jobs lack their directories, and the daemon may not know a job at all, so the
+    /// records of the submissions tell about those jobs.
+    pub(super) async fn restore(&self, latest: &[JobView], older: &[JobView]) -> Option<Gap> {
+        let mut records = Submission::all();
+        let unrecorded = older.iter().filter(|job| job.has_run() && !records.contains_key(&job.id));
+        let shown = self.with_directories(unrecorded.collect());
+        let shown = self.notice().during(|| "looking for earlier jobs".into(), shown).await;
+        for job in latest.iter().chain(older).filter(|job| !job.has_run()) {
+            records.remove(&job.id);
+        }
+
         let mut unlisted = Vec::new();
-        let uncovered = latest.iter().filter_map(|job| Some((job, self.uncovered(job)?)));
+        let uncovered =
+            latest.iter().chain(&shown).filter_map(|job| Some((job, self.uncovered(job)?)));
         for (position, (job, indexed)) in Vec::from_iter(uncovered).into_iter().enumerate() {
+            records.remove(&job.id);
             if position >= JOBS_MAX || !self.restore_arrived(job, &indexed).await {
-                unlisted.extend(out_paths(&indexed).map(|path| (job, ByteBuf::from(path))));
+                let submitted = submission_if_run(job);
+                unlisted.extend(out_paths(&indexed).map(|path| (submitted, ByteBuf::from(path))));
             }
         }
-        let older = older.iter().filter(|job| self.is_uncovered_by_record(job));
-        unlisted.extend(older.map(|job| (job, ByteBuf::new())));
+        if let Some(first) = self.first_uncovered(records.values().collect()) {
+            unlisted.push((Some(first.at), ByteBuf::new()));
+        }
 
-        let first = unlisted.iter().filter_map(|(job, _)| submission_if_run(job)).min();
+        let from = unlisted.iter().filter_map(|(submitted, _)| *submitted).min()?;
         let paths = unlisted.into_iter().map(|(_, path)| path).collect();
-        let gap = first.map(|from| Gap { paths, from, until: clock::wall() });
-        Coverage { is_new: false, gap, ..self.index.coverage() }
+        Some(Gap { paths, from, until: clock::wall() })
     }
 
     /// The entry of a job whose results may be here, although no index lists them.
     pub(super) fn uncovered(&self, job: &JobView) -> Option<IndexedJob> {
         let submitted = submission_if_run(job)?;
         let directory = directory_of(job)?;
-        let is_covered = is_covered(directory, submitted);
-        let is_listed = match has_results(job) {
-            true => is_covered && index_with(job).is_some(),
-            // An intact index lacks the plain jobs that have brought no files.
-            false => is_covered || lacks_project(job),
-        };
-        if is_listed {
+        // An intact index lacks the plain jobs that have brought no files.
+        if is_covered(directory, submitted) && (!has_results(job) || index_with(job).is_some()) {
             return None;
         }
         self.as_submitted(job).or_else(|| {
             // A copy of the project gets its list from the index of the original.
             let has_had_index = has_results(job)
-                || Submission::read(&job.id).is_some_and(|record| record.version.is_some());
-            let is_copy = self.time_of_birth() >= Some(submitted) && self.has_entries_of(directory);
-            (has_had_index && is_copy).then(|| entry_for(job, directory, Path::new("")))
+                || Submission::read(&job.id).is_some_and(|record| record.index.is_some());
+            (has_had_index && self.may_be_copy(directory, submitted))
+                .then(|| entry_for(job, directory, Path::new("")))
         })
     }
 
-    /// Whether the record of its submission shows a job of this project that no index covers.
-    fn is_uncovered_by_record(&self, job: &JobView) -> bool {
-        let Some(submitted) = submission_if_run(job) else { return false };
-        let is_uncovered = |record: Submission| {
+    /// The first of these submissions whose results may be here, although no index lists them.
+    fn first_uncovered<'a>(&self, mut records: Vec<&'a Submission>) -> Option<&'a Submission> {
+        records.order_by_key(|record| record.at);
+        // An index that covers the first job of a directory also covers the later ones.
+        let mut seen = BTreeSet::new();
+        records.retain(|record| {
+            seen.insert((&record.directory, record.index.as_ref().map(|it| (&it.root, it.birth))))
+        });
+        records.into_iter().find(|record| self.is_uncovered(record))
+    }
+
+    fn is_uncovered(&self, record: &Submission) -> bool {
+        let Some(IndexMark { root, birth, at }) = &record.index else {
             let directory = Path::new(&record.directory);
-            self.folder_of(directory).is_some() && !is_covered(directory, submitted)
+            return record.version.is_none()
+                && self.folder_of(directory).is_some()
+                && !is_covered(directory, record.at);
         };
-        self.time_of_birth() <= Some(submitted)
-            && !lacks_project(job)
-            && Submission::read(&job.id).is_some_and(is_uncovered)
+        let root = Path::new(root);
+        if birth.is_some() && *birth == time_of_birth(&self.root) && !root.exists() {
+            // The project was renamed, and its index should have followed.
+            return !self.index.has_existed_at(*at);
+        }
+        (self.folder_of(root).is_some() || self.may_be_copy(root, record.at))
+            && !index_of(root).has_existed_at(*at)
+    }
+
+    /// Whether this project may have been copied from a directory after a time.
+    fn may_be_copy(&self, directory: &Path, after: WallTime) -> bool {
+        time_of_birth(&self.root) >= Some(after) && self.has_entries_of(directory)
     }
 
     /// Lists the results of a job that are here. Returns whether its nodes could name all of them.
@@ -96,11 +125,5 @@ fn submission_if_run(job: &JobView) -> Option<WallTime> {
 
 /// Whether the project of a directory has an index that is older than a submission.
 fn is_covered(directory: &Path, submitted: WallTime) -> bool {
-    let mut indexes = directory.ancestors().map(index_of);
-    indexes.any(|index| index.path().exists() && index.coverage().since <= submitted)
-}
-
-/// The submission of such a job starts no index.
-fn lacks_project(job: &JobView) -> bool {
-    job.details.file_options.iter().flatten().any(|option| option == "--no-upload")
+    directory.ancestors().any(|root| index_of(root).has_existed_at(submitted))
 }

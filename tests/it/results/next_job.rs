@@ -17,6 +17,12 @@ const TRAIN: (&str, &str) = (
 /// Removes the index of the project.
 const FORGET: &str = "rm -r ${XDG_STATE_HOME:-~/.local/state}/gpuvine-results";
 
+/// Also removes the records of the submissions.
+const FORGET_ALL: &str = "rm -r ${XDG_STATE_HOME:-~/.local/state}/gpuvine-*";
+
+/// A job with results that no other job has.
+const OTHER_JOB: &str = "gpuvine run -q --out other true";
+
 #[deadline::test]
 async fn files_beyond_the_limit_are_named_and_go_to_the_next_job() {
     let script = "ls runs/shards 2>&- | wc -l; mkdir -p runs/shards; echo 1 > runs/train.log
@@ -123,11 +129,55 @@ async fn each_job_names_the_ignored_results_that_neither_the_index_nor_a_node_li
 async fn the_ignored_results_of_a_job_before_many_others_are_named() {
     let desk = Desk::new(&IGNORED_RESULTS).await;
     let run = format!(
-        "gpuvine run sh write.sh; {FORGET}; mkdir ../other; cd ../other
-        seq 32 | xargs -P 4 -n 1 gpuvine run -q --gpus 0 --no-upload true"
+        "gpuvine run -J a sh write.sh; gpuvine clean -y a; mkdir ../other; cd ../other
+        seq 32 | xargs -P 4 -n 1 gpuvine run -q --gpus 0 --no-upload true; {FORGET}"
     );
     desk.run(&run).await;
+    let copy = "cp -a . ../copy; cd ../copy";
+    for before in [copy, "true", FORGET_ALL] {
+        desk.prints(&format!("{before}; gpuvine run -q --auto sh list.sh"), &[UNLISTED]).await;
+    }
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn the_ignored_results_of_a_job_that_the_daemon_does_not_know_are_named() {
+    let desk = Desk::new(&IGNORED_RESULTS).await;
+    let other_daemon = desk.mesh.nodes[0].dir.display();
+    desk.run(&format!("GPUVINE_DIR={other_daemon} gpuvine run sh write.sh; {FORGET}")).await;
     desk.prints("gpuvine run -q --auto sh list.sh", &[UNLISTED]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn the_ignored_results_of_a_project_that_was_renamed_are_named() {
+    let desk = Desk::new(&IGNORED_RESULTS).await;
+    let run = format!(
+        "cp -r . ../old; cd ../old; gpuvine run sh write.sh; {FORGET}
+        mv ../old ../new; cd -P ../new; gpuvine run -q --auto sh list.sh"
+    );
+    desk.prints(&run, &[UNLISTED]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn without_the_index_the_pulled_files_of_a_job_without_a_project_are_sent_or_named() {
+    let desk = Desk::new(&IGNORED_RESULTS).await;
+    desk.run("gpuvine run -J a --no-upload sh -c \"$(cat write.sh)\"; gpuvine pull a").await;
+    let next = format!("{FORGET}; gpuvine run -q --auto sh list.sh");
+    assert_eq!(desk.run(&next).await, "dist/model\n");
+    desk.prints(&format!("gpuvine clean -y a; {next}"), &[UNLISTED]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn ignored_results_that_are_only_links_are_named() {
+    let desk = Desk::new(&IGNORED_RESULTS).await;
+    let run = format!(
+        "gpuvine run -J a --out . sh -c 'mkdir dist; ln -s ../list.sh dist/best'
+        gpuvine clean -y a; test -L dist/best; {FORGET}; gpuvine run -q --auto sh list.sh"
+    );
+    desk.prints(&run, &[UNLISTED]).await;
     desk.mesh.stop().await.unwrap();
 }
 
@@ -187,10 +237,20 @@ async fn a_copy_of_the_project_continues_and_another_project_does_not() {
 }
 
 #[deadline::test]
+async fn a_copy_of_the_project_continues_also_after_a_job_with_other_results() {
+    let desk = with_results_on_node().await;
+    let run = "gpuvine run --out runs sh train.sh runs";
+    desk.prints(&format!("cp -r . ../copy; cd ../copy; {OTHER_JOB}; {run}"), &["from step 2"])
+        .await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 async fn a_rebuilt_index_still_names_the_files_that_earlier_jobs_have_left_on_their_nodes() {
     let desk = Desk::new(&[("write.sh", "mkdir -p build; date > build/$1"), ("no.sh", "")]).await;
     let run = format!(
-        "gpuvine run --out runs sh write.sh best.pt; {FORGET}; gpuvine run -q --auto sh no.sh"
+        "gpuvine run --out runs sh write.sh best.pt; {FORGET}; {OTHER_JOB}
+        gpuvine run -q --auto sh no.sh"
     );
     desk.prints(&run, &["the job starts without build"]).await;
 
@@ -218,6 +278,23 @@ async fn a_copy_of_an_early_copy_names_the_results_that_it_lacks() {
         let desk = Desk::new(&[TRAIN]).await;
         let copy = format!("cp -a . ../early; {run}; {forget}; cp -a ../early ../copy; cd ../copy");
         desk.prints(&format!("{copy}; {run}"), &[&format!("{told} the results of job")]).await;
+        desk.mesh.stop().await.unwrap();
+    }
+}
+
+#[deadline::test]
+async fn each_job_of_a_copy_names_the_results_that_it_lacks_until_newer_ones_arrive() {
+    let train = "gpuvine run -q -J a --out runs sh train.sh runs";
+    for (forget, end) in [("true", train), ("true", "gpuvine pull a --to ."), (FORGET, train)] {
+        let desk = Desk::new(&[TRAIN]).await;
+        desk.run(&format!("cp -a . ../early; {train}; {forget}; cp -a ../early ../copy")).await;
+        let is_told = async |job: &str| {
+            desk.run(&format!("cd ../copy; {job}")).await.contains("without the results of job")
+        };
+        assert!(!is_told(OTHER_JOB).await);
+        let read = "gpuvine run -q --out runs true";
+        assert!(is_told(read).await && is_told(read).await, "{forget}");
+        assert!(!is_told(&format!("{end} > /dev/null 2>&1; {read}")).await, "{forget}; {end}");
         desk.mesh.stop().await.unwrap();
     }
 }
@@ -309,7 +386,10 @@ async fn a_job_names_the_earlier_files_that_nothing_passes_on() {
     desk.run("git init -q; mkdir sub; cd sub; gpuvine run --out runs sh ../write.sh a.log").await;
     desk.prints(next, &["the job starts without sub/a.log, which job "]).await;
 
-    desk.run("gpuvine run --auto sh write.sh kernel.cu; cp -a . ../copy").await;
-    desk.prints(&format!("cd ../copy; {next}"), &["the job starts without kernel.cu, "]).await;
+    desk.run("gpuvine run -J b --auto sh write.sh kernel.cu; cp -a . ../copy").await;
+    let in_copy = format!("cd ../copy; {OTHER_JOB}; {next}");
+    desk.prints(&in_copy, &["the job starts without kernel.cu, "]).await;
+    let told = desk.run(&format!("cd ../copy; gpuvine pull --all b > /dev/null; {next}")).await;
+    assert!(!told.contains("without kernel.cu"), "{told}");
     desk.mesh.stop().await.unwrap();
 }
