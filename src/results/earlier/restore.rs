@@ -80,10 +80,12 @@ impl Search<'_> {
     }
 
     fn is_uncovered(&self, record: &Submission) -> bool {
+        let is_related =
+            |folder| self.folder_of(folder).is_some() || self.may_be_copy(folder, record.at);
         let Some(IndexMark { root, birth, at }) = &record.index else {
             let directory = Path::new(&record.directory);
             return record.version.is_none()
-                && self.folder_of(directory).is_some()
+                && is_related(directory)
                 && !is_covered(directory, record.at);
         };
         let root = Path::new(root);
@@ -91,8 +93,7 @@ impl Search<'_> {
             // The project was renamed, and its index should have followed.
             return !self.index.has_existed_at(*at);
         }
-        (self.folder_of(root).is_some() || self.may_be_copy(root, record.at))
-            && !index_of(root).has_existed_at(*at)
+        is_related(root) && !index_of(root).has_existed_at(*at)
     }
 
     /// Whether this project may have been copied from a directory after a time.
