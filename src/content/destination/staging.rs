@@ -116,13 +116,8 @@ impl Destination {
         path: &[u8],
         entry: &Entry,
     ) -> io::Result<()> {
-        let place = || {
-            if exists(folder, split(path).1) {
-                open_file_below(folder, name, None)?.0.sync_data()?;
-            }
-            self.place(folder, name, path, entry)
-        };
-        let place = || place().map_err(|error| explain(path, &error));
+        let place =
+            || self.place_alone(folder, name, path, entry).map_err(|error| explain(path, &error));
         let Some(staging) = &self.staging else { return place() };
         let mut staging = staging.lock();
         let staged = (entry.clone(), name.to_vec());
@@ -135,6 +130,19 @@ impl Destination {
             None if exists(folder, split(path).1) => staging.add_ready(vec![staged]),
             None => place(),
         }
+    }
+
+    fn place_alone(
+        &self,
+        folder: &OwnedFd,
+        name: &[u8],
+        path: &[u8],
+        entry: &Entry,
+    ) -> io::Result<()> {
+        if exists(folder, split(path).1) {
+            open_file_below(folder, name, None)?.0.sync_data()?;
+        }
+        self.place(folder, name, path, entry)
     }
 
     /// Places the files that wait only for a flush.

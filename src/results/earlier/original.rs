@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
+use std::time::SystemTime;
 
 use serde_bytes::ByteBuf;
 
@@ -44,8 +45,10 @@ impl Search<'_> {
         };
         let Some((root, indexed)) = index_with(job) else {
             // Without the index of that directory, nothing tells what the copy lacks.
-            let indexed = self.uncovered(job).filter(|_| is_latest)?;
-            coverage.missed.push(missed(out_paths(&indexed).map(ByteBuf::from).collect(), false));
+            if is_latest && let Some(indexed) = self.uncovered(job) {
+                let paths = out_paths(&indexed).map(ByteBuf::from).collect();
+                coverage.missed.push(missed(paths, false));
+            }
             return None;
         };
         if !job.has_run() || !self.has_entries_of(root) {
@@ -53,10 +56,7 @@ impl Search<'_> {
         }
 
         let birth = time_of_birth(&self.root);
-        let was_on_way = |copied: WallTime| {
-            indexed.submitted <= copied && (!indexed.has_arrived || copied <= indexed.arrived)
-        };
-        if !birth.map_or(!indexed.has_arrived, was_on_way) {
+        if !birth.map_or(!indexed.has_arrived, |copied| was_on_way(&indexed, copied)) {
             if is_latest && birth >= Some(indexed.submitted) {
                 coverage.missed.push(missed(self.lacking_results(root, &indexed), true));
                 coverage.unindexed.push(Unindexed { job: indexed, original: Some(root.into()) });
@@ -116,9 +116,6 @@ impl Search<'_> {
     /// a job and this project has an older file or none. A copy of an early copy is younger than
     /// the results that it lacks.
     fn lacking_results(&self, original: &Path, job: &IndexedJob) -> BTreeSet<ByteBuf> {
-        let modified = |root: &Path, path: &[u8]| {
-            root.join(OsStr::from_bytes(path)).metadata().and_then(|it| it.modified()).ok()
-        };
         let mut paths = BTreeSet::new();
         for (path, common) in index_of(original).files_in(b"") {
             if whole_job(&common.job) == job.id
@@ -155,6 +152,15 @@ impl Search<'_> {
         });
         has_version.await.ok()
     }
+}
+
+/// Whether the results of a job were still to arrive at a time.
+fn was_on_way(job: &IndexedJob, time: WallTime) -> bool {
+    job.submitted <= time && (!job.has_arrived || time <= job.arrived)
+}
+
+fn modified(root: &Path, path: &[u8]) -> Option<SystemTime> {
+    root.join(OsStr::from_bytes(path)).metadata().ok()?.modified().ok()
 }
 
 /// Whether enough of these jobs have looked for results at a path.

@@ -1,7 +1,7 @@
 //! Lists the results of the jobs that are older than the index. Only the index tells those from the
 //! other files that git ignores.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use serde_bytes::ByteBuf;
@@ -11,23 +11,22 @@ use super::discover::{directory_of, entry_for};
 use super::observe::{JOBS_MAX, out_paths};
 use crate::api::JobView;
 use crate::client::history::Submission;
-use crate::clock;
 use crate::model::order::Order as _;
 use crate::model::time::WallTime;
 use crate::results::coverage::{Gap, IndexMark};
 use crate::results::index::IndexedJob;
 use crate::results::indexes::{index_of, index_with, time_of_birth};
 use crate::results::wanted::has_results;
+use crate::{clock, spawn};
 
 impl Search<'_> {
     /// Asks the nodes of the latest jobs, and returns what stays unlisted then. The views of the
     /// `older` jobs lack their directories, and the daemon may not know a job at all, so the
     /// records of the submissions tell about those jobs.
     pub(super) async fn restore(&self, latest: &[JobView], older: &[JobView]) -> Option<Gap> {
-        let mut records = Submission::all();
-        let unrecorded = older.iter().filter(|job| job.has_run() && !records.contains_key(&job.id));
-        let shown = self.with_directories(unrecorded.collect());
-        let shown = self.notice().during(|| "looking for earlier jobs".into(), shown).await;
+        let find = Box::pin(self.records_or_views(older));
+        let what = || "looking for the earlier jobs of this project".into();
+        let (mut records, shown) = self.notice().during(what, find).await;
         for job in latest.iter().chain(older).filter(|job| !job.has_run()) {
             records.remove(&job.id);
         }
@@ -49,6 +48,17 @@ impl Search<'_> {
         let from = unlisted.iter().filter_map(|(submitted, _)| *submitted).min()?;
         let paths = unlisted.into_iter().map(|(_, path)| path).collect();
         Some(Gap { paths, from, until: clock::wall() })
+    }
+
+    /// The records of all submissions, and the whole views of those of these jobs that have none.
+    async fn records_or_views(
+        &self,
+        jobs: &[JobView],
+    ) -> (BTreeMap<String, Submission>, Vec<JobView>) {
+        let records = spawn::blocking(Submission::all).await.unwrap_or_default();
+        let unrecorded = jobs.iter().filter(|job| job.has_run() && !records.contains_key(&job.id));
+        let views = self.with_directories(unrecorded.collect()).await;
+        (records, views)
     }
 
     /// The entry of a job whose results may be here, although no index lists them.
@@ -74,7 +84,8 @@ impl Search<'_> {
         // An index that covers the first job of a directory also covers the later ones.
         let mut seen = BTreeSet::new();
         records.retain(|record| {
-            seen.insert((&record.directory, record.index.as_ref().map(|it| (&it.root, it.birth))))
+            let project = record.index.as_ref().map(|mark| (&mark.root, mark.birth));
+            seen.insert((&record.directory, project))
         });
         records.into_iter().find(|record| self.is_uncovered(record))
     }
