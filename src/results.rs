@@ -31,6 +31,7 @@ pub(crate) mod coverage;
 pub(crate) mod download;
 pub(crate) mod earlier;
 pub(crate) mod index;
+mod indexed_job;
 pub(crate) mod indexes;
 pub(crate) mod lending;
 pub(crate) mod limits;

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::index::IndexedJob;
-use super::indexes::{index_of, time_of_birth};
+use super::indexed_job::IndexedJob;
 use crate::clock;
 use crate::fs::stamp::Stamp;
 use crate::model::files::is_in_or_at;
@@ -74,14 +73,6 @@ pub(crate) struct Gap {
 impl Coverage {
     pub(super) fn new(now: WallTime) -> Self {
         Self { since: now, is_new: true, ..Self::default() }
-    }
-}
-
-impl IndexMark {
-    /// Creates the index of a project unless it exists. Blocks.
-    pub(crate) fn of(root: &Path) -> Self {
-        index_of(root).create();
-        Self { root: root.into(), birth: time_of_birth(root), at: clock::wall() }
     }
 }
 

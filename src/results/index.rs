@@ -4,7 +4,7 @@
 //! Several processes append to one file. Each record is a line of CBOR in Base64, so a torn write
 //! spoils no other record. A lost record may cost a needless conflict, but never a file.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufRead as _, BufReader, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
@@ -18,6 +18,7 @@ use serde_bytes::{ByteBuf, Bytes};
 
 use super::account::Account;
 use super::coverage::Coverage;
+pub(crate) use super::indexed_job::IndexedJob;
 use super::rule::Writer;
 use super::scope::Scope;
 use crate::best_effort;
@@ -27,9 +28,7 @@ use crate::model::cbor;
 use crate::model::files::{FileHash, hash_file, is_in_or_at};
 use crate::model::id::{JobId, whole_job};
 use crate::model::order::Order as _;
-use crate::model::results::Results;
 use crate::model::time::WallTime;
-use crate::runtime::Replaced;
 
 /// With twice as many records as it needs, the index is rewritten with the latest jobs and files.
 const KEPT_JOBS: usize = 1_000;
@@ -40,54 +39,6 @@ const KEPT_FILES: usize = 100_000;
 pub(crate) struct ResultIndex {
     path: Arc<Path>,
     known: Arc<Mutex<Known>>,
-}
-
-/// A job whose results go to the project.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct IndexedJob {
-    pub(crate) id: String,
-    /// Without the path of the project.
-    pub(crate) results: Results,
-    /// When it was submitted, by the clock of this machine. 0 if that is not known.
-    pub(crate) submitted: WallTime,
-    /// The jobs with whose results it has started although they had not arrived.
-    pub(crate) continues: BTreeSet<String>,
-    /// The jobs that had ended before its submission, although their results had not arrived.
-    pub(crate) follows: BTreeSet<String>,
-    /// For an attached job: the boot and the id of the process that downloads its results.
-    pub(crate) downloader: Option<(String, u32)>,
-    /// Whether its download has ended, and when that has first happened.
-    pub(crate) has_arrived: bool,
-    pub(crate) arrived: WallTime,
-    pub(crate) account: Account,
-    /// Whether gpuvine 0.4 has kept files on its node. That version has written no account.
-    pub(crate) has_withheld: bool,
-    /// Whether new jobs start without the results that have not arrived.
-    pub(crate) is_given_up: bool,
-    /// Whether it has started without the results of the jobs before it.
-    pub(crate) is_fresh: bool,
-    /// Whether gpuvine has chosen its results, and not its user.
-    pub(crate) is_inferred: bool,
-    /// Whether it was submitted in the project of which this one is a copy.
-    pub(crate) is_of_original: bool,
-    /// What it was given in its `--out` paths, if its node may be too old to say that.
-    pub(crate) given: Replaced,
-}
-
-impl IndexedJob {
-    pub(crate) fn scope(&self) -> Scope {
-        match self.is_inferred {
-            true => Scope::Agreed,
-            false if self.results.are_new_files() => Scope::Plain,
-            false => Scope::Named,
-        }
-    }
-
-    /// Whether `gpuvine pull` would bring further files.
-    pub(crate) fn has_kept(&self) -> bool {
-        self.has_withheld || !self.account.kept.is_empty()
-    }
 }
 
 /// The last version of a path that this machine and a job had in common.

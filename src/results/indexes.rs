@@ -13,10 +13,12 @@ use parking_lot::Mutex;
 use serde_bytes::{ByteBuf, Bytes};
 
 use super::account::Account;
+use super::coverage::IndexMark;
 use super::index::{Common, IndexedJob, ResultIndex, link_name};
 use crate::api::JobView;
 use crate::best_effort;
 use crate::client::StateFolder;
+use crate::clock;
 use crate::content::hash;
 use crate::fs::stamp::Stamp;
 use crate::model::id::whole_job;
@@ -134,6 +136,13 @@ pub(crate) fn start_index(root: &Path) {
             own.set_common(&path, common);
         }
     }
+}
+
+/// Creates the index of a project unless it exists, and returns the proof that it has existed.
+/// Blocks.
+pub(crate) fn mark_index(root: &Path) -> IndexMark {
+    index_of(root).create();
+    IndexMark { root: root.into(), birth: time_of_birth(root), at: clock::wall() }
 }
 
 /// When the folder of a project was created. `None` if its file system does not say.

@@ -11,7 +11,7 @@ use crate::client::project::upload::Sent;
 use crate::client::project::{Project, is_summary};
 use crate::model::compat::task::TaskOptions;
 use crate::model::files::{Entry, Kind};
-use crate::results::coverage::IndexMark;
+use crate::results::indexes::mark_index;
 
 /// Lets a job that repeats some elements of an array continue that array. It comes after the
 /// array, so the jobs after it get the results of both, and its own replace the older ones.
@@ -28,7 +28,7 @@ pub(super) fn note_options(submission: &mut Submission, options: &JobOptions, su
     submission.begin = options.begin;
     // Also a job that gets no project may have files that its user pulls into the project.
     let project = Project::locate(options).ok().flatten();
-    submission.index = project.map(|project| IndexMark::of(&project.root));
+    submission.index = project.map(|project| mark_index(&project.root));
     submission.sweep.clone_from(&submit.details.sweep);
     submission.priority = submit.priority;
     submission.time_limit_secs = submit.time_limit.map(|limit| limit.secs);

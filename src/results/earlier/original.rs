@@ -112,8 +112,8 @@ impl Search<'_> {
         IndexedJob { is_of_original: true, submitted, downloader: None, ..indexed }
     }
 
-    /// The `--out` paths, or else the topmost folders and files, in which `original` has a result of
-    /// a job and this project has an older file or none. A copy of an early copy is younger than
+    /// The `--out` paths, or else the topmost folders and files, in which `original` has a result
+    /// of a job and this project has an older file or none. A copy of an early copy is younger than
     /// the results that it lacks.
     fn lacking_results(&self, original: &Path, job: &IndexedJob) -> BTreeSet<ByteBuf> {
         let mut paths = BTreeSet::new();
