@@ -78,9 +78,15 @@ impl Homecoming<'_> {
         let jobs = self.client.until_answered(async |it| it.jobs(false).await).await?;
         for record in self.registry.all()?.iter().filter(|it| it.users(&jobs).next().is_none()) {
             // Otherwise the next job uses it where it is.
-            if let Ok(received) = self.of(record, &jobs, false).await {
-                received.notes.iter().for_each(|note| progress.message(note));
-            }
+            let Ok(received) = self.of(record, &jobs, false).await else { continue };
+            // A note about "the job" would otherwise seem to mean the new one.
+            let whose = match record.last_user(&jobs) {
+                Some(job) if received.has_some => {
+                    format!("the results of job {} came first: ", job.id)
+                }
+                _ => String::new(),
+            };
+            received.notes.iter().for_each(|note| progress.message(&format!("{whose}{note}")));
         }
         Ok(lock)
     }
@@ -129,8 +135,7 @@ impl Homecoming<'_> {
                 .into());
         }
         let has_used = |job: &&JobView| job.started.is_some() && record.is_of(job);
-        let last = jobs.iter().filter(has_used).max_by_key(|job| &job.ended);
-        let has_succeeded = !is_early && last.is_none_or(has_ended_well);
+        let has_succeeded = !is_early && record.last_user(jobs).is_none_or(has_ended_well);
         let mut commands = jobs.iter().filter(has_used).filter(|job| job.details.service.is_none());
         let origin = Origin {
             follows_failure: !commands.all(has_ended_well),

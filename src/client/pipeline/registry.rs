@@ -105,6 +105,12 @@ impl Record {
     pub(super) fn users<'a>(&'a self, jobs: &'a [JobView]) -> impl Iterator<Item = &'a JobView> {
         jobs.iter().filter(|job| !job.state.is_ended() && self.is_of(job))
     }
+
+    /// Of some jobs, the one that has used the path last.
+    pub(super) fn last_user<'a>(&self, jobs: &'a [JobView]) -> Option<&'a JobView> {
+        let users = jobs.iter().filter(|job| job.started.is_some() && self.is_of(job));
+        users.max_by_key(|job| &job.ended)
+    }
 }
 
 /// The folder with the records of one project and one daemon.

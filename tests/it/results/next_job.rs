@@ -56,19 +56,33 @@ async fn a_large_checkpoint_outside_of_the_project_goes_to_the_next_job() {
     desk.mesh.stop().await.unwrap();
 }
 
-/// Runs a first job to its end, and a second one whose `gpuvine run` is killed in its download.
-async fn with_results_on_node() -> Desk {
-    let desk = Desk::new(&[TRAIN]).await;
-    desk.run("gpuvine run --out runs sh train.sh runs").await;
+/// Runs a job to its end, and kills its `gpuvine run` before the download.
+async fn run_without_download(desk: &Desk, options: &str, command: &str) {
     let [started, go_on] = ["started", "go-on"].map(|name| Fifo::new(desk.mesh.root().join(name)));
     let (started, go_on) = (started.path.display(), go_on.path.display());
     desk.run(&format!(
-        "gpuvine run -J b --out runs -- sh -c 'echo > {started}; read go < {go_on}; sh train.sh runs' &
+        "gpuvine run -J b {options} -- sh -c 'echo > {started}; read go < {go_on}; {command}' &
         read started < {started}; kill -STOP $!; echo > {go_on}
-        gpuvine wait b; kill -KILL $!; wait; test $(cat runs/step) = 1"
+        gpuvine wait b; kill -KILL $!; wait"
     ))
     .await;
+}
+
+/// The results of a first job are here, and those of a second one are only on its node.
+async fn with_results_on_node() -> Desk {
+    let desk = Desk::new(&[TRAIN]).await;
+    desk.run("gpuvine run --out runs sh train.sh runs").await;
+    run_without_download(&desk, "--out runs", "sh train.sh runs").await;
+    assert_eq!(desk.run("cat runs/step").await, "1\n");
     desk
+}
+
+#[deadline::test]
+async fn a_note_about_the_shared_path_of_an_earlier_job_names_that_job() {
+    let desk = Desk::new(&[(".gpuvineignore", "data/"), ("data/rows", "mine")]).await;
+    run_without_download(&desk, "--out-shared data", "mkdir -p data; date > data/rows").await;
+    desk.prints(OTHER_JOB, &[" came first: kept your data/rows"]).await;
+    desk.mesh.stop().await.unwrap();
 }
 
 #[deadline::test]
