@@ -196,6 +196,17 @@ async fn ignored_results_that_are_only_links_are_named() {
 }
 
 #[deadline::test]
+async fn an_ignored_folder_is_called_left_out_only_if_it_has_more_than_results() {
+    let desk = Desk::new(&IGNORED_RESULTS).await;
+    desk.run("gpuvine run --out dist sh write.sh").await;
+    let told = desk.run("gpuvine run --auto sh list.sh").await;
+    assert!(told.contains("dist/model") && !told.contains("left out"), "{told}");
+
+    desk.prints("date > dist/mine; gpuvine run --auto sh list.sh", &["dist/ (.gitignore)"]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 async fn an_intact_index_casts_no_doubt_on_ignored_files() {
     let desk = Desk::new(&IGNORED_RESULTS).await;
     // Neither job brings a file, and their node cannot say so afterwards.

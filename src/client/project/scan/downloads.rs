@@ -7,7 +7,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use super::additions::own_rules_above;
-use super::{Earlier, Found, Scan, What};
+use super::{Earlier, Found, Scan, What, path_in};
 use crate::client::project::rules::{Decision, OWN, Rules};
 use crate::client::project::sweeps::is_of_sweep;
 use crate::fs::stamp::Stamp;
@@ -51,13 +51,25 @@ impl Scan {
             added.extend(found.map(|found| Found::new(folder.clone(), &found)));
         }
         self.ignored.extend(added.iter().map(|found| found.path.clone()));
-        self.left_out.retain(|entry| {
-            let path = entry.at.strip_prefix(root).unwrap_or(&entry.at).as_os_str().as_bytes();
-            // The other files in such a folder, or behind such a link, are still left out.
-            entry.path.ends_with('/') || folders.contains(path) || !self.ignored.contains(path)
-        });
         self.found.extend(added);
         self.found.sort_unstable_by(|one, other| one.path.cmp(&other.path));
+
+        let mut left_out = std::mem::take(&mut self.left_out);
+        left_out.retain(|entry| {
+            let path = path_in(root, &entry.at);
+            if entry.path.ends_with('/') {
+                return !self.has_all_in(root, &entry.at);
+            }
+            // The other files behind such a link are still left out.
+            folders.contains(path) || !self.ignored.contains(path)
+        });
+        self.left_out = left_out;
+    }
+
+    /// Whether a folder is sent with all that is in it.
+    fn has_all_in(&self, root: &Path, folder: &Path) -> bool {
+        let mut entries = ignore::WalkBuilder::new(folder).standard_filters(false).build();
+        entries.all(|entry| entry.is_ok_and(|entry| self.has(path_in(root, entry.path()))))
     }
 
     /// False if `.gpuvineignore` leaves a path out, or if the job has a link in the place of one

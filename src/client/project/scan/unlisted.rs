@@ -6,7 +6,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use super::{Earlier, Found, LeftOut, RESULTS_MAX, Scan, What, list_project};
+use super::{Earlier, Found, RESULTS_MAX, Scan, What, list_project, path_in};
 use crate::api::messages;
 use crate::fs::stamp::Stamp;
 use crate::model::files::ancestors;
@@ -33,7 +33,7 @@ impl Scan {
         let doubtful = all.as_ref().map(|all| self.doubtful_paths(all, root, &gap));
         let ignored = self.left_out.iter().filter(|entry| entry.is_ignored_by_git());
         let named = ignored.filter(|entry| {
-            let path = path_in(root, entry);
+            let path = path_in(root, &entry.at);
             match &doubtful {
                 Some(paths) => paths.contains(path),
                 None => gap.reaches(path) && earlier.wants(path, entry.path.ends_with('/')),
@@ -61,10 +61,6 @@ impl Scan {
         });
         unlisted.flat_map(|found| ancestors(&found.path)).collect()
     }
-}
-
-fn path_in<'a>(root: &Path, entry: &'a LeftOut) -> &'a [u8] {
-    entry.at.strip_prefix(root).unwrap_or(&entry.at).as_os_str().as_bytes()
 }
 
 /// `None` for a folder.
