@@ -294,7 +294,7 @@ impl Syncer {
         let scan = spawn::blocking(move || {
             let mut memory = memory.unwrap_or_else(|| {
                 let submission = Submission::read(&array_or_job).unwrap_or_default();
-                Memory::of(&source.root, &submission.rule_files)
+                Memory::of(&source.root, submission)
             });
             let Task { state, common, .. } = tasks.first().unwrap_or(&stored);
             let read = Editable::read(&source, state, common, &mut memory).map(|project| {

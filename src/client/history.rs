@@ -8,7 +8,7 @@ pub(crate) mod code;
 pub(crate) mod elements;
 pub(crate) mod graph;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -79,8 +79,10 @@ pub(crate) struct Submission {
     /// `None` outside of a project, and before 0.5.0.
     pub(crate) index: Option<IndexMark>,
     pub(crate) code: code::Fingerprint,
-    /// The path and the text of each `.gitignore` and `.gpuvineignore`, for `gpuvine sync`.
+    /// The path and the text of each file with ignore rules, for `gpuvine sync`.
     pub(crate) rule_files: Vec<(OsString, String)>,
+    /// The folders that the job has although those rules ignore them.
+    pub(crate) ignored_folders: BTreeSet<ByteBuf>,
     /// The id of the job that this one repeats.
     pub(crate) repeats: Option<String>,
     /// Set if the job repeats only some elements of an array.

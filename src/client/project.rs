@@ -27,7 +27,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 pub(super) use self::hashes::{hashed, unread};
-pub(super) use self::once_ignored::rule_files;
+pub(super) use self::once_ignored::{ignored_folders, rule_files};
 pub(crate) use self::rules::Tracked;
 pub(super) use self::scan::{
     Additions, EarlierJobs, Inherited, LINK_TO, LeftOut, Patterns, Role, Scan, Unasked,

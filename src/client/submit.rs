@@ -275,7 +275,7 @@ impl Sender<'_> {
         let startup = startup.filter(Startup::is_used);
         self.note_code(submission.as_deref_mut(), &sent, command);
         if let Some((submission, project)) = submission.as_mut().zip(project) {
-            submission.rule_files = project::rule_files(&project.root, &sent.manifest);
+            recording::note_rules(submission, &project.root, &sent);
         }
         if let Some((results, earlier)) = results.as_ref().zip(start.earlier()) {
             let chosen = project.map(|_| &sent.results);

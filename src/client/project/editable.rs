@@ -1,7 +1,7 @@
 //! Lists the files of a project whose edits a running job gets.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -12,8 +12,10 @@ use serde_bytes::{ByteBuf, Bytes};
 use super::hashes::{Hashes, UNASKED_READ_MAX};
 use super::is_summary;
 use super::once_ignored::OnceIgnored;
+use super::rules::Tracked;
 use super::scan::{Earlier, Scan, What, scan};
 use crate::client::Error;
+use crate::client::history::Submission;
 use crate::client::project::outgoing::{Asked, Private, may_leave};
 use crate::content::PrivateFolders;
 use crate::content::edits::version_of;
@@ -41,8 +43,9 @@ pub(in crate::client) struct Memory {
 }
 
 impl Memory {
-    pub(in crate::client) fn of(root: &Path, rule_files: &[(OsString, String)]) -> Self {
-        Self { hashes: Hashes::of(root), ignored: OnceIgnored::with_rules(root, rule_files) }
+    pub(in crate::client) fn of(root: &Path, submission: Submission) -> Self {
+        let ignored = OnceIgnored::of_job(root, &submission.rule_files, submission.ignored_folders);
+        Self { hashes: Hashes::of(root), ignored }
     }
 
     /// Removes from a scan what was ignored before, unless the job has it or the user names it.
@@ -53,16 +56,24 @@ impl Memory {
         scan: &mut Scan,
         common: &BTreeMap<ByteBuf, Version>,
     ) -> BTreeMap<Vec<u8>, Skipped> {
+        let is_included = |path: &[u8]| source.included.iter().any(|named| path_of(path) == named);
+        let tracked = Tracked::of(&source.root);
+        let is_in_ignored_folder = |path: &[u8]| {
+            self.ignored.has_folder_of(path)
+                && !ancestors(path).any(is_included)
+                && !tracked.has(&source.root.join(path_of(path)))
+        };
+
         let mut held = BTreeMap::new();
         scan.found.retain(|found| {
             let new =
                 ancestors(&found.path).take_while(|path| !common.contains_key(Bytes::new(path)));
             let ignored = new.filter(|path| {
                 let is_folder = *path != found.path || found.what == What::Folder;
-                let is_included = source.included.iter().any(|named| path_of(path) == named);
-                let asked = if is_included { Asked::ByUser } else { Asked::WithProject };
-                self.ignored.contains(&source.root, path_of(path), is_folder)
-                    && !may_leave(Private::OnceIgnoredFile, asked)
+                let was_ignored = self.ignored.contains(&source.root, path_of(path), is_folder)
+                    || is_in_ignored_folder(path);
+                let asked = if is_included(path) { Asked::ByUser } else { Asked::WithProject };
+                was_ignored && !may_leave(Private::OnceIgnoredFile, asked)
             });
             let Some(topmost) = ignored.last() else { return true };
             held.insert(topmost.to_vec(), Skipped::WasIgnored);

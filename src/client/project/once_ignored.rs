@@ -14,15 +14,16 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use ignore::gitignore::Gitignore;
+use serde_bytes::{ByteBuf, Bytes};
 
 use super::copies::originals_of;
 use super::git::ignore_file;
-use super::rules::{GIT, OWN};
+use super::rules::{GIT, OWN, outer_rule_files};
 use super::scan::LeftOut;
 use crate::best_effort;
 use crate::client::StateFolder;
 use crate::content::hash;
-use crate::model::files::Manifest;
+use crate::model::files::{Kind, Manifest, ancestors};
 use crate::model::order::Order as _;
 
 /// If more paths than this are listed but not ignored at present, the deleted ones are forgotten.
@@ -34,29 +35,51 @@ pub(super) struct OnceIgnored {
     paths: BTreeSet<Vec<u8>>,
     /// The rules of a job's submission, which also cover later files. The first match decides.
     rules: Vec<Gitignore>,
+    /// See [`ignored_folders`].
+    folders: BTreeSet<ByteBuf>,
 }
 
-/// The paths and texts of the files with rules that a job gets, in the order in which they apply.
-pub(in crate::client) fn rule_files(root: &Path, sent: &Manifest) -> Vec<(OsString, String)> {
-    let paths = sent.entries.iter().map(|entry| Path::new(OsStr::from_bytes(&entry.path)));
-    let mut files: Vec<_> =
-        paths.filter(|path| path.ends_with(OWN) || path.ends_with(GIT)).collect();
-    files.order_by_key(|file| (file.ends_with(GIT), Reverse(file.iter().count())));
+/// The paths and texts of the files with rules, in the order in which they apply. `inner` has those
+/// in the project. Git's other rules apply as a further `.gitignore` at its top would.
+pub(in crate::client) fn rule_files(root: &Path, inner: &[PathBuf]) -> Vec<(OsString, String)> {
+    let mut inner = Vec::from_iter(inner);
+    inner.order_by_key(|file| (file.ends_with(GIT), Reverse(file.iter().count())));
 
-    let files = files.into_iter();
-    files
-        .filter_map(|file| Some((file.into(), ignore_file::text_of(&root.join(file)).ok()?)))
-        .collect()
+    let inner = inner.into_iter().map(|file| (file.into(), root.join(file)));
+    let outer = outer_rule_files(root).map(|file| (GIT.into(), file));
+    let read = |(path, file): (OsString, PathBuf)| Some((path, ignore_file::text_of(&file).ok()?));
+    inner.chain(outer).filter_map(read).collect()
+}
+
+/// The topmost folders that a job gets although the rules in `files` ignore them. Such a folder has
+/// earlier results, inputs or tracked files, and its later files may still be private.
+pub(in crate::client) fn ignored_folders(
+    root: &Path,
+    files: &[(OsString, String)],
+    sent: &Manifest,
+) -> BTreeSet<ByteBuf> {
+    let mut ignored = OnceIgnored::of_job(root, files, BTreeSet::new());
+    for folder in sent.entries.iter().filter(|entry| entry.kind == Kind::Folder) {
+        let path = Path::new(OsStr::from_bytes(&folder.path));
+        if !ignored.has_folder_of(&folder.path) && ignored.names(root, path, true) {
+            ignored.folders.insert(folder.path.clone());
+        }
+    }
+    ignored.folders
 }
 
 impl OnceIgnored {
-    /// `files` come from [`rule_files`].
-    pub(super) fn with_rules(root: &Path, files: &[(OsString, String)]) -> Self {
+    /// `files` come from [`rule_files`], and `folders` from [`ignored_folders`].
+    pub(super) fn of_job(
+        root: &Path,
+        files: &[(OsString, String)],
+        folders: BTreeSet<ByteBuf>,
+    ) -> Self {
         let rules = files.iter().filter_map(|(file, text)| {
             let file = root.join(file);
             ignore_file::parse(file.parent()?, &file, text).ok()
         });
-        Self { paths: BTreeSet::new(), rules: rules.collect() }
+        Self { paths: BTreeSet::new(), rules: rules.collect(), folders }
     }
 
     /// Adds the stored paths and those that a scan has left out, and stores the new ones. Blocks.
@@ -94,6 +117,11 @@ impl OnceIgnored {
             return true;
         }
         !is_folder && originals_of(path).iter().any(|original| self.names(root, original, false))
+    }
+
+    /// Whether a path is in one of the [`ignored_folders`] of the job.
+    pub(super) fn has_folder_of(&self, path: &[u8]) -> bool {
+        ancestors(path).any(|above| self.folders.contains(Bytes::new(above)))
     }
 
     fn names(&self, root: &Path, path: &Path, is_folder: bool) -> bool {

@@ -59,14 +59,13 @@ pub(crate) struct Tracked {
 impl Rules {
     /// The rules of git that are in no folder of the project.
     pub(super) fn of_git(root: &Path) -> Rc<Self> {
-        let global = gitconfig_excludes_path().and_then(|file| ignore_file::of_git(root, &file));
         let tracked = Rc::new(Tracked::of(root));
         let rules = |git, above| {
             let tracked = Rc::clone(&tracked);
             Rc::new(Self { own: None, git, only_tracked: false, follows_git: true, tracked, above })
         };
-        let exclude = GitFolders::of(root).and_then(|it| ignore_file::of_git(root, &it.exclude()));
-        rules(exclude, Some(rules(global, None)))
+        let outer = outer_rule_files(root).rev().map(|file| ignore_file::of_git(root, &file));
+        outer.fold(rules(None, None), |above, git| rules(git, Some(above)))
     }
 
     /// The rules for data in this folder. Those of git do not matter.
@@ -199,6 +198,12 @@ impl Tracked {
         error.warn("tracked files that match .gitignore are not sent");
         None
     }
+}
+
+/// Git's files with rules that are in no folder of a project, in the order in which they apply.
+pub(super) fn outer_rule_files(root: &Path) -> impl DoubleEndedIterator<Item = PathBuf> {
+    let exclude = GitFolders::of(root).map(|folders| folders.exclude());
+    exclude.into_iter().chain(gitconfig_excludes_path())
 }
 
 /// Whether a folder is a Python environment: it works only on the machine where it was created.

@@ -62,6 +62,8 @@ pub(in crate::client) struct Scan {
     /// Ordered by path, as in a manifest.
     pub(super) found: Vec<Found>,
     pub(in crate::client) left_out: Vec<LeftOut>,
+    /// The files with ignore rules in the listed folders, whether they are sent or not.
+    pub(super) rule_files: Vec<PathBuf>,
     /// What git ignores, and was looked at because it may be an earlier result.
     pub(super) ignored: BTreeSet<Vec<u8>>,
     /// The part of that which `.gpuvineignore` names.
@@ -313,7 +315,7 @@ impl<'a> Search<'a> {
     }
 
     /// Lists a folder, and adds the rules in it.
-    fn entries(&self, folder: &mut Folder) -> Result<Vec<DirEntry>, Error> {
+    fn entries(&mut self, folder: &mut Folder) -> Result<Vec<DirEntry>, Error> {
         let entries = fs::read_dir(&folder.at).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         let entries = unless_gone(&folder.at, entries)?.unwrap_or_default();
         let has = |name: &str| entries.iter().any(|entry| entry.file_name() == name);
@@ -321,6 +323,8 @@ impl<'a> Search<'a> {
         folder.rules = Rules::in_folder(&folder.rules, &folder.at, has(OWN), has_git);
         let inside = folder.at.strip_prefix(self.root).unwrap_or(&folder.at);
         folder.path = inside.as_os_str().as_bytes().to_vec();
+        let rule_files = [OWN, GIT].into_iter().filter(|name| has(name));
+        self.scan.rule_files.extend(rule_files.map(|name| inside.join(name)));
         Ok(entries)
     }
 

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use data_encoding::BASE64;
@@ -72,6 +72,8 @@ pub(crate) struct Sent {
     pub(in crate::client) files: Option<SubmitFiles>,
     pub(crate) manifest: Arc<Manifest>,
     pub(crate) results: Chosen,
+    /// The files with ignore rules in the project.
+    pub(in crate::client) rule_files: Vec<PathBuf>,
 }
 
 impl Sent {
@@ -113,6 +115,9 @@ impl Upload<'_> {
                 None if self.start.infers_results() => list_project(&project.root, &places, None)?,
                 None => list_project(&project.root, &places, earlier)?,
             };
+            // This comes before `complete`, which forgets the ignored paths that the job gets.
+            OnceIgnored::default().update(&project.root, &listed.left_out);
+            let rule_files = listed.rule_files.clone();
             let additions = self.start.additions();
             let complete = || listed.complete(&project.root, &places, earlier, additions);
             let mut found = match additions.included.is_empty() {
@@ -126,7 +131,6 @@ impl Upload<'_> {
             let unlisted =
                 earlier.and_then(|earlier| found.unlisted_results(&project.root, &places, earlier));
             let left_out = found.left_out.clone();
-            OnceIgnored::default().update(&project.root, &left_out);
             let results = found.results.clone();
             let mut upload = Upload { results: Some(&results), ..self };
             project.check_start(&left_out)?;
@@ -153,7 +157,7 @@ impl Upload<'_> {
                     warning.iter().chain(&unlisted).for_each(|line| self.progress.message(line));
                     let folder = BASE64.encode(project.folder.as_os_str().as_bytes());
                     let files = Some(SubmitFiles { manifest: hash.to_string(), folder });
-                    return Ok(Sent { files, manifest, results });
+                    return Ok(Sent { files, manifest, results, rule_files });
                 }
                 End::TooMuch(wanted) => {
                     self.confirm(&upload.counted(&manifest, &wanted))?;

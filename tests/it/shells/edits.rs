@@ -348,6 +348,71 @@ async fn what_was_ignored_at_the_submission_is_sent_only_by_name() {
 }
 
 #[deadline::test]
+async fn a_new_file_in_an_ignored_folder_that_the_job_has_is_sent_only_by_name() {
+    let mut desk = Desk::new(&[("write.sh", "mkdir -p dist; echo 1 > dist/model")]).await;
+    desk.write(".gitignore", "dist/");
+    desk.ok(&["run", "--out", "dist", "sh", "write.sh"]).await;
+    let names = ["dist/early.py", "dist/late.py"];
+    for options in [&["--auto"][..], &["--out", "dist"], &["--out", "dist/model"]] {
+        desk.write(".gitignore", "dist/");
+        desk.start(options).await;
+        assert_eq!(desk.exec("ls dist").await, "model\n");
+        desk.write(names[0], "2");
+        desk.write(names[1], "3");
+        desk.write(".gitignore", "");
+        let held = names.map(|path| [path, "was_ignored"]);
+        assert_eq!(desk.sync(&[]).await, json!([1, 0, held]), "{options:?}");
+        assert_eq!(desk.exec("ls dist").await, "model\n");
+
+        assert_eq!(desk.sync(&["--include", names[0]]).await, json!([1, 0, [held[1]]]));
+        assert_eq!(desk.sync(&["--include", "dist"]).await, json!([1, 0, []]));
+        desk.end().await;
+        names.iter().for_each(|path| desk.delete(path));
+    }
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn each_rule_of_the_submission_covers_later_files_that_git_does_not_track() {
+    if crate::support::lacks("git") {
+        return;
+    }
+    let files = [("logs/.gitignore", "*"), ("src/data/load.py", "1")];
+    let mut desk = Desk::new(&files).await;
+    let root = desk.root.clone();
+    let git = |words: &[&str]| {
+        let status = std::process::Command::new("git").args(words).current_dir(&root).status();
+        assert!(status.unwrap().success());
+    };
+    git(&["init", "-q"]);
+    desk.write(".git/info/exclude", ".env\ndata/");
+    git(&["add", "-f", "src/data/load.py"]);
+    desk.start(&[]).await;
+
+    let private = [".env", "logs/mine", "src/data/rows"];
+    private.iter().for_each(|path| desk.write(path, "2"));
+    desk.write("src/data/split.py", "3");
+    git(&["add", "-f", "src/data/split.py"]);
+    desk.delete(".git/info/exclude");
+    desk.delete("logs/.gitignore");
+    assert_eq!(desk.sync(&[]).await, json!([1, 0, private.map(|path| [path, "was_ignored"])]));
+    assert_eq!(desk.exec("cat .env logs/* src/data/* 2>/dev/null; true").await, "13");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn an_ignored_folder_that_one_job_gets_is_not_sent_to_another() {
+    let mut desk = Desk::new(&[("read.sh", "cat data/rows.csv")]).await;
+    desk.start(&[]).await;
+    desk.write(".gitignore", "data/");
+    desk.write("data/rows.csv", "1");
+    assert_eq!(desk.ok(&["run", "--auto", "sh", "read.sh"]).await, "1");
+    desk.delete(".gitignore");
+    assert_eq!(desk.sync(&[]).await, json!([0, 0, [["data", "was_ignored"]]]));
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 async fn the_advice_after_a_conflict_works_for_any_name() {
     let mut desk = Desk::new(&ODD_NAMES.map(|name| (name, "first"))).await;
     desk.start(&[]).await;
