@@ -123,9 +123,14 @@ impl ResultIndex {
         best_effort::log("create", &self.path, self.open_to_append().map(drop));
     }
 
+    /// When the file was created.
+    pub(crate) fn since(&self) -> WallTime {
+        self.read(|known| known.coverage.since)
+    }
+
     /// Whether the file exists, and has existed at this time.
     pub(super) fn has_existed_at(&self, time: WallTime) -> bool {
-        self.path.exists() && self.read(|known| known.coverage.since <= time)
+        self.path.exists() && self.since() <= time
     }
 
     pub(super) fn is_empty(&self) -> bool {

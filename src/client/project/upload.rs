@@ -32,7 +32,7 @@ use crate::model::files::{Entry, FileHash, Manifest, is_in_or_at};
 use crate::model::order::Order as _;
 use crate::model::shell_command::ShellCommand;
 use crate::model::text::printable;
-use crate::results::indexes::writers_in;
+use crate::results::indexes::{index_of, writers_in};
 use crate::results::lending::Lending;
 use crate::spawn;
 
@@ -327,7 +327,13 @@ impl Upload<'_> {
     /// Tells the user how many files and bytes were sent, and what not.
     fn tell(&self, project: &Project, manifest: &Manifest, way: &Way, left_out: &[LeftOut]) {
         let receipt = receipt(manifest, way, left_out, |path| self.counts(path).into());
-        receipt.inspect(|receipt| receipt.tell("", self));
+        if let Some(mut receipt) = receipt {
+            if self.start.infers_results() {
+                // With a new index, the same ignored paths may have results that the job lacks.
+                receipt.fact = format!("{} {}", receipt.fact, index_of(&project.root).since().0);
+            }
+            receipt.tell("", self);
+        }
         self.warn(&project.root, manifest, left_out);
         self.warn_of_links(&project.root, left_out);
     }

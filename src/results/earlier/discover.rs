@@ -47,7 +47,7 @@ impl Search<'_> {
         }
 
         let mut found = Vec::new();
-        let mut coverage = Coverage { since: self.index.coverage().since, ..Coverage::default() };
+        let mut coverage = Coverage { since: self.index.since(), ..Coverage::default() };
         for (job, indexed) in own.into_iter().take(JOBS_MAX) {
             match self.entry_of_own(job, &indexed).await {
                 Some(entry) => found.push(entry),

@@ -185,6 +185,22 @@ async fn without_the_index_the_pulled_files_of_a_job_without_a_project_are_sent_
 }
 
 #[deadline::test]
+async fn the_first_job_without_the_index_names_again_what_is_left_out() {
+    let desk = Desk::new(&IGNORED_RESULTS).await;
+    // Nothing but the index connects this directory with that job.
+    let run = "mkdir ../other; cp write.sh ../other
+        (cd ../other; gpuvine run -J a --out dist sh write.sh)
+        gpuvine pull a --to .; gpuvine run sh list.sh";
+    let left_out = "dist/ (.gitignore)";
+    desk.prints(run, &[left_out]).await;
+    let told = desk.run("gpuvine run sh list.sh").await;
+    assert!(!told.contains(left_out), "{told}");
+
+    desk.prints(&format!("{FORGET}; gpuvine run --auto sh list.sh"), &[left_out]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 async fn ignored_results_that_are_only_links_are_named() {
     let desk = Desk::new(&IGNORED_RESULTS).await;
     let run = format!(
