@@ -1,5 +1,6 @@
 //! Works on the text of a path, without asking the file system.
 
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 
 /// A path without `.` and `..`. Installers remove them without looking for links.
@@ -13,4 +14,9 @@ pub(crate) fn normalized(path: &Path) -> PathBuf {
         }
     }
     plain
+}
+
+/// The path of a file from the top of a folder, such as its project.
+pub(crate) fn path_in<'a>(root: &Path, file: &'a Path) -> &'a [u8] {
+    file.strip_prefix(root).unwrap_or(file).as_os_str().as_bytes()
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -73,6 +73,16 @@ pub(crate) struct Gap {
 impl Coverage {
     pub(super) fn new(now: WallTime) -> Self {
         Self { since: now, is_new: true, ..Self::default() }
+    }
+}
+
+impl Missed {
+    pub(super) fn surely(job: &str, directory: &Path, paths: BTreeSet<ByteBuf>) -> Self {
+        Self { job: job.into(), directory: directory.into(), paths, is_certain: true }
+    }
+
+    pub(super) fn perhaps(job: &str, directory: &Path, paths: BTreeSet<ByteBuf>) -> Self {
+        Self { is_certain: false, ..Self::surely(job, directory, paths) }
     }
 }
 

@@ -10,7 +10,7 @@ use std::fs::File;
 use std::sync::Arc;
 
 use self::deletions::{deletions, moved_out};
-pub(crate) use self::report::{Received, nodes_of};
+pub(crate) use self::report::{Received, came_first, nodes_of};
 use super::account::Account;
 use super::index::{IndexedJob, ResultIndex};
 use super::scope::{Budget, Scope};

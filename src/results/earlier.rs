@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use futures::future::try_join_all;
 
 use self::observe::{KEEPING_CODE_MAX, Lender, Watched};
-use super::download::nodes_of;
+use super::download::{came_first, nodes_of};
 use super::index::{IndexedJob, ResultIndex};
 use super::indexes::index_of;
 use super::lending::Lending;
@@ -302,7 +302,7 @@ impl Search<'_> {
         let summary =
             download.summary(&received).filter(|_| !self.quiet && received.receipt.files > 0);
         for line in summary.into_iter().chain(received.warnings(&job.id)) {
-            self.progress.message(&format!("the results of job {} came first: {line}", job.id));
+            self.progress.message(&(came_first(&job.id) + &line));
         }
         if received.lacks_part {
             self.index.give_up(&job.id);

@@ -20,6 +20,7 @@ use crate::best_effort;
 use crate::client::StateFolder;
 use crate::clock;
 use crate::content::hash;
+use crate::fs::lexical::path_in;
 use crate::fs::stamp::Stamp;
 use crate::model::id::whole_job;
 use crate::model::pipeline::SharedPath;
@@ -105,17 +106,15 @@ pub(crate) fn has_only_unasked(folder: &Path) -> bool {
     let Ok(folder) = folder.canonicalize() else { return false };
     folder.ancestors().skip(1).any(|root| {
         let unasked: BTreeMap<_, _> = index_of(root).unasked().into_iter().collect();
-        let key =
-            |path: &Path| path.strip_prefix(root).unwrap_or(path).as_os_str().as_bytes().to_vec();
         let is_download = |entry: ignore::DirEntry| {
-            let common = unasked.get(Bytes::new(&key(entry.path())));
+            let common = unasked.get(Bytes::new(path_in(root, entry.path())));
             entry.metadata().is_ok_and(|found| {
                 found.is_dir()
                     || common.is_some_and(|common| common.is_at(entry.path(), Stamp::from(&found)))
             })
         };
         let mut entries = ignore::WalkBuilder::new(&folder).standard_filters(false).build();
-        unasked.contains_key(Bytes::new(&[key(&folder), b"/".to_vec()].concat()))
+        unasked.contains_key(Bytes::new(&[path_in(root, &folder), b"/"].concat()))
             && entries.all(|entry| entry.is_ok_and(is_download))
     })
 }

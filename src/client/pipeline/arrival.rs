@@ -22,7 +22,7 @@ use crate::model::pipeline::Pipeline;
 use crate::model::results::pause_after;
 use crate::model::text::printable;
 use crate::model::time::Instant;
-use crate::results::download::{Download, Origin, Received};
+use crate::results::download::{Download, Origin, Received, came_first};
 
 /// Gets what is new in the shared paths of a job, and in those that it has started with.
 pub(crate) async fn shared_paths(
@@ -81,9 +81,7 @@ impl Homecoming<'_> {
             let Ok(received) = self.of(record, &jobs, false).await else { continue };
             // A note about "the job" would otherwise seem to mean the new one.
             let whose = match record.last_user(&jobs) {
-                Some(job) if received.has_some => {
-                    format!("the results of job {} came first: ", job.id)
-                }
+                Some(job) if received.has_some => came_first(&job.id),
                 _ => String::new(),
             };
             received.notes.iter().for_each(|note| progress.message(&format!("{whose}{note}")));
@@ -134,9 +132,9 @@ impl Homecoming<'_> {
                 .error("the results of earlier jobs are downloaded first")
                 .into());
         }
-        let has_used = |job: &&JobView| job.started.is_some() && record.is_of(job);
         let has_succeeded = !is_early && record.last_user(jobs).is_none_or(has_ended_well);
-        let mut commands = jobs.iter().filter(has_used).filter(|job| job.details.service.is_none());
+        let mut commands =
+            jobs.iter().filter(|job| record.was_used_by(job) && job.details.service.is_none());
         let origin = Origin {
             follows_failure: !commands.all(has_ended_well),
             id: shared.id.to_string(),

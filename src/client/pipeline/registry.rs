@@ -106,10 +106,14 @@ impl Record {
         jobs.iter().filter(|job| !job.state.is_ended() && self.is_of(job))
     }
 
+    /// Whether a job has started with the path.
+    pub(super) fn was_used_by(&self, job: &JobView) -> bool {
+        job.started.is_some() && self.is_of(job)
+    }
+
     /// Of some jobs, the one that has used the path last.
     pub(super) fn last_user<'a>(&self, jobs: &'a [JobView]) -> Option<&'a JobView> {
-        let users = jobs.iter().filter(|job| job.started.is_some() && self.is_of(job));
-        users.max_by_key(|job| &job.ended)
+        jobs.iter().filter(|job| self.was_used_by(job)).max_by_key(|job| &job.ended)
     }
 }
 

@@ -470,11 +470,6 @@ impl<'a> Search<'a> {
     }
 }
 
-/// The path of a file from the top of its project.
-fn path_in<'a>(root: &Path, at: &'a Path) -> &'a [u8] {
-    at.strip_prefix(root).unwrap_or(at).as_os_str().as_bytes()
-}
-
 /// Whether a folder has only incomplete downloads. A trainer would try to load that checkpoint.
 fn is_arriving(entries: &[DirEntry]) -> bool {
     let mut names = entries.iter().map(DirEntry::file_name);

@@ -233,6 +233,11 @@ fn differing_ranks(results: &Manifest) -> Option<String> {
     ))
 }
 
+/// The beginning of a note about a download for which a new job has had to wait.
+pub(crate) fn came_first(job: &str) -> String {
+    format!("the results of job {job} came first: ")
+}
+
 /// The names of the nodes that have the results of a job.
 pub(crate) fn nodes_of(job: &JobView) -> String {
     match job.gang.as_ref().filter(|gang| !gang.tasks.is_empty()) {

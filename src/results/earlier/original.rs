@@ -37,17 +37,11 @@ impl Search<'_> {
         coverage: &mut Coverage,
     ) -> Option<IndexedJob> {
         let directory = directory_of(job)?;
-        let missed = |paths, is_certain| Missed {
-            job: job.id.clone(),
-            directory: directory.into(),
-            paths,
-            is_certain,
-        };
         let Some((root, indexed)) = index_with(job) else {
             // Without the index of that directory, nothing tells what the copy lacks.
             if is_latest && let Some(indexed) = self.uncovered(job) {
                 let paths = out_paths(&indexed).map(ByteBuf::from).collect();
-                coverage.missed.push(missed(paths, false));
+                coverage.missed.push(Missed::perhaps(&job.id, directory, paths));
             }
             return None;
         };
@@ -58,7 +52,8 @@ impl Search<'_> {
         let birth = time_of_birth(&self.root);
         if !birth.map_or(!indexed.has_arrived, |copied| was_on_way(&indexed, copied)) {
             if is_latest && birth >= Some(indexed.submitted) {
-                coverage.missed.push(missed(self.lacking_results(root, &indexed), true));
+                let paths = self.lacking_results(root, &indexed);
+                coverage.missed.push(Missed::surely(&job.id, directory, paths));
                 coverage.unindexed.push(Unindexed { job: indexed, original: Some(root.into()) });
             }
             return None;
@@ -72,7 +67,7 @@ impl Search<'_> {
         if !may_continue {
             let mut paths = self.lacking_results(root, &indexed);
             paths.extend(out_paths(&indexed).map(ByteBuf::from));
-            coverage.missed.push(missed(paths, true));
+            coverage.missed.push(Missed::surely(&job.id, directory, paths));
             return None;
         }
         Some(indexed)

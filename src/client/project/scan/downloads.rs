@@ -7,9 +7,10 @@ use std::path::Path;
 use std::rc::Rc;
 
 use super::additions::own_rules_above;
-use super::{Earlier, Found, Scan, What, path_in};
+use super::{Earlier, Found, Scan, What};
 use crate::client::project::rules::{Decision, OWN, Rules};
 use crate::client::project::sweeps::is_of_sweep;
+use crate::fs::lexical::path_in;
 use crate::fs::stamp::Stamp;
 use crate::model::files::{ancestors, split};
 use crate::model::outside::below_outside;

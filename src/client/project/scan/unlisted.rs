@@ -6,8 +6,9 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use super::{Earlier, Found, RESULTS_MAX, Scan, What, list_project, path_in};
+use super::{Earlier, Found, RESULTS_MAX, Scan, What, list_project};
 use crate::api::messages;
+use crate::fs::lexical::path_in;
 use crate::fs::stamp::Stamp;
 use crate::model::files::ancestors;
 use crate::model::text::printable;
