@@ -19,7 +19,7 @@ use super::pipeline::{OtherJobs, Planner};
 use super::progress::{Notice, Progress, when_ready};
 use super::project::direct::Startup;
 use super::project::upload::{Sent, Upload};
-use super::project::{self, Project, data, image, packages, revision};
+use super::project::{Project, data, image, packages, revision};
 use super::service_data::{left_data, present_version};
 use super::start_files::{Named, Others, StartFiles};
 use crate::api::client::Client;

@@ -349,13 +349,16 @@ async fn what_was_ignored_at_the_submission_is_sent_only_by_name() {
 
 #[deadline::test]
 async fn a_new_file_in_an_ignored_folder_that_the_job_has_is_sent_only_by_name() {
-    let mut desk = Desk::new(&[("write.sh", "mkdir -p dist; echo 1 > dist/model")]).await;
+    let files = [("write.sh", "mkdir -p dist; echo 1 > dist/model"), ("wait.sh", WAITS)];
+    let mut desk = Desk::new(&files).await;
     desk.write(".gitignore", "dist/");
-    desk.ok(&["run", "--out", "dist", "sh", "write.sh"]).await;
+    desk.ok(&["run", "-G0", "--out", "dist", "sh", "write.sh"]).await;
     let names = ["dist/early.py", "dist/late.py"];
     for options in [&["--auto"][..], &["--out", "dist"], &["--out", "dist/model"]] {
         desk.write(".gitignore", "dist/");
-        desk.start(options).await;
+        let submit = [&["submit", "-G0"], options, &["sh", "wait.sh"]].concat();
+        desk.job = desk.ok(&submit).await.trim().to_owned();
+        desk.until("test -p $TMPDIR/end && echo yes", "yes\n").await;
         assert_eq!(desk.exec("ls dist").await, "model\n");
         desk.write(names[0], "2");
         desk.write(names[1], "3");
@@ -384,6 +387,7 @@ async fn each_rule_of_the_submission_covers_later_files_that_git_does_not_track(
         let status = std::process::Command::new("git").args(words).current_dir(&root).status();
         assert!(status.unwrap().success());
     };
+    desk.delete(".git");
     git(&["init", "-q"]);
     desk.write(".git/info/exclude", ".env\ndata/");
     git(&["add", "-f", "src/data/load.py"]);
@@ -406,7 +410,7 @@ async fn an_ignored_folder_that_one_job_gets_is_not_sent_to_another() {
     desk.start(&[]).await;
     desk.write(".gitignore", "data/");
     desk.write("data/rows.csv", "1");
-    assert_eq!(desk.ok(&["run", "--auto", "sh", "read.sh"]).await, "1");
+    assert_eq!(desk.ok(&["run", "-G0", "--auto", "sh", "read.sh"]).await, "1");
     desk.delete(".gitignore");
     assert_eq!(desk.sync(&[]).await, json!([0, 0, [["data", "was_ignored"]]]));
     desk.mesh.stop().await.unwrap();
