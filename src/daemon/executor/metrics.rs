@@ -215,6 +215,7 @@ impl ReadOutputs {
 /// The files with a fitting name that a task has written, each after its time. Blocks.
 fn written_files(folder: &WorkFolder) -> Vec<(i64, Vec<u8>, Format)> {
     let mut files = Vec::new();
+    let _paused = folder.pause_changes();
     let Ok(mut walk) = Walk::new(&folder.top.folder, b"") else { return files };
     for _ in 0..SEEN_MAX {
         let Some(Ok(visited)) = walk.next() else { break };

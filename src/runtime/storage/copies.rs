@@ -381,7 +381,7 @@ pub(crate) const fn modified(found: &Stat) -> i64 {
 /// Removes the copies that an ended task has not changed, and the folders that are empty then.
 /// Symbolic links that the task has put in the place of folders are not followed.
 pub(crate) fn remove_unchanged(folder: &Path) -> io::Result<()> {
-    let _no_edits = Copies::pause_edits(folder);
+    let no_edits = Copies::pause_changes(folder);
     let Some(copies) = Copies::load(folder)? else { return Ok(()) };
     let list = ChangeRecord::Copies.path(folder);
     let collected = ChangeRecord::CollectedCopies.path(folder);
@@ -407,10 +407,15 @@ pub(crate) fn remove_unchanged(folder: &Path) -> io::Result<()> {
         }
         fs::rename(list, &collected)?;
     }
+    // Without that list, no edit is accepted.
+    drop(no_edits);
     let task = folder.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     // Without them, the next task gets new copies.
     let spare = copies.spare.as_ref().and_then(|spare| Collecting::begin(spare, task).ok());
+    // A copy gets a new time of change when it is moved, so a reader would take it for a result.
+    let no_readers = Copies::pause_readers(folder);
     let replaced = copies.remove_from(&top, &survey.linked, spare.as_ref());
+    drop(no_readers);
     if !replaced.is_empty() {
         // Without the list, results get other names where they would replace a newer file.
         let saved = ChangeRecord::Replaced.save_flushed(folder, &replaced);

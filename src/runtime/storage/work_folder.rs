@@ -10,7 +10,7 @@ use rustix::fs::fstat;
 use serde_bytes::ByteBuf;
 
 use super::changes::TaskChanges;
-use super::copies::{PROJECT, Start, modified};
+use super::copies::{Copies, PROJECT, Start, modified};
 use super::task_files::TaskFiles;
 use super::task_folders::{GIVEN, WORK};
 use super::task_state::{OUTCOME, load_if_there};
@@ -59,6 +59,11 @@ impl WorkFolder {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             opened => opened.map(Some),
         }
+    }
+
+    /// See [`Copies::pause_changes`]. A search for written files holds this while the task may end.
+    pub(crate) fn pause_changes(&self) -> Option<File> {
+        self.changes.copies.as_ref().and_then(|_| Copies::pause_changes(&self.path))
     }
 
     /// The files in [`GIVEN`], and when the task has started.

@@ -30,6 +30,7 @@ impl WorkFolder {
         // A folder that cannot be searched to its end counts as written, because its node would
         // otherwise give up files that nobody has seen.
         let everything = || vec![self.seen_from_start(b".", "/").1];
+        let _paused = self.pause_changes();
         let Ok(mut walk) = Walk::new(&self.top.folder, b"") else { return everything() };
 
         let mut named = BTreeSet::new();

@@ -20,7 +20,7 @@ use crate::model::folder::{FromFolder, resolve};
 use crate::model::results::Wanted;
 use crate::model::task::Outcome;
 use crate::model::text::{printable, printable_bytes};
-use crate::runtime::{ChangeRecord, Copies, TaskChanges, WorkFolder};
+use crate::runtime::{ChangeRecord, TaskChanges, WorkFolder};
 
 /// Why a file is not sent that differs from its checksum.
 const DAMAGED: &str = "it is damaged on the disk of its node";
@@ -49,6 +49,12 @@ pub(super) fn prepare(
 ) -> Result<(FromFolder, Option<Serve>), Refused> {
     let nothing = || Ok((FromFolder::Found { manifest: None, left_out: Vec::new() }, None));
     let Some(mut folder) = folder else { return nothing() };
+    let paused = folder.pause_changes();
+    if paused.is_some() {
+        // An edit that is not in the list would be taken for a result.
+        let changes = TaskChanges::load(folder.path.clone());
+        folder.changes = Arc::new(changes.map_err(|error| error.to_string())?);
+    }
     let path = resolve(&folder.start, &wanted.folder).ok_or_else(|| outside(&wanted.folder))?;
     let top = match folder.top.below(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return nothing(),
@@ -61,12 +67,6 @@ pub(super) fn prepare(
         true => Writers::Running { takes_idle: false },
         false => writers(ended.as_ref(), &folder, wanted),
     };
-    // An edit that is not in the list would be taken for a result.
-    let no_edits = folder.changes.copies.as_ref().and_then(|_| Copies::pause_edits(&folder.path));
-    if no_edits.is_some() {
-        let changes = TaskChanges::load(folder.path.clone());
-        folder.changes = Arc::new(changes.map_err(|error| error.to_string())?);
-    }
     // A lost task may have been between deleting a file and writing it again.
     let tells_removed =
         wanted.changed && path.is_empty() && !matches!(writers, Writers::Lost { .. });
@@ -88,7 +88,7 @@ pub(super) fn prepare(
     };
     let explain = |error: CollectError| error.to_string();
     let mut found = source.find(selection).map_err(explain)?;
-    drop(no_edits);
+    drop(paused);
     if found.bytes > wanted.bytes_max {
         let [all, disk] = [found.bytes, wanted.bytes_max].map(|it| ByteSize(it).display().si());
         let sizes = format!("{all}, but the disk for them has only {disk}");

@@ -57,9 +57,15 @@ fn lock(folder: &Path) -> io::Result<File> {
 }
 
 impl Copies {
-    /// Keeps edits out of a task's project while the file is open. `None` if none can come. Blocks.
-    pub(crate) fn pause_edits(folder: &Path) -> Option<File> {
+    /// While the file is open, the daemon neither edits a task's project nor removes its unchanged
+    /// copies. `None` if the task has no project. Blocks.
+    pub(crate) fn pause_changes(folder: &Path) -> Option<File> {
         lock(folder).ok().filter(|file| file.lock_shared().is_ok())
+    }
+
+    /// While the file is open, [`Self::pause_changes`] waits. Blocks.
+    pub(super) fn pause_readers(folder: &Path) -> Option<File> {
+        lock(folder).ok().filter(|file| file.lock().is_ok())
     }
 
     /// The list of a running task, which only the caller may use while the file is open. Blocks.

@@ -61,6 +61,24 @@ fn only_what_the_task_has_written_is_kept() {
     remove_unchanged(&folder).unwrap();
 }
 
+#[test]
+fn no_copy_is_removed_during_a_search_for_results() {
+    let root = tempfile::tempdir().unwrap();
+    let folder = task(root.path(), &["a"]);
+    let copy = folder.join("work/project/a");
+    let paused = Copies::pause_changes(&folder).unwrap();
+    std::thread::scope(|threads| {
+        let removal = threads.spawn(|| remove_unchanged(&folder).unwrap());
+        while ChangeRecord::Copies.path(&folder).exists() && !removal.is_finished() {
+            std::thread::yield_now();
+        }
+        let has_stayed = (0..100_000).all(|_| copy.exists());
+        drop(paused);
+        assert!(has_stayed);
+    });
+    assert!(!copy.exists());
+}
+
 /// A program can set the modification time back, but not the time of the last change.
 #[test]
 fn only_unchanged_copies_are_for_the_next_task() {
