@@ -36,6 +36,12 @@ pub(crate) struct Source {
     pub(crate) included: Vec<PathBuf>,
 }
 
+impl Source {
+    fn includes(&self, path: &[u8]) -> bool {
+        self.included.iter().any(|named| path_of(path) == named)
+    }
+}
+
 /// What one scan leaves for the next.
 pub(in crate::client) struct Memory {
     hashes: Hashes,
@@ -56,14 +62,7 @@ impl Memory {
         scan: &mut Scan,
         common: &BTreeMap<ByteBuf, Version>,
     ) -> BTreeMap<Vec<u8>, Skipped> {
-        let is_included = |path: &[u8]| source.included.iter().any(|named| path_of(path) == named);
         let tracked = Tracked::of(&source.root);
-        let is_in_ignored_folder = |path: &[u8]| {
-            self.ignored.has_folder_of(path)
-                && !ancestors(path).any(is_included)
-                && !tracked.has(&source.root.join(path_of(path)))
-        };
-
         let mut held = BTreeMap::new();
         scan.found.retain(|found| {
             let new =
@@ -71,8 +70,8 @@ impl Memory {
             let ignored = new.filter(|path| {
                 let is_folder = *path != found.path || found.what == What::Folder;
                 let was_ignored = self.ignored.contains(&source.root, path_of(path), is_folder)
-                    || is_in_ignored_folder(path);
-                let asked = if is_included(path) { Asked::ByUser } else { Asked::WithProject };
+                    || self.is_in_ignored_folder(source, &tracked, path);
+                let asked = if source.includes(path) { Asked::ByUser } else { Asked::WithProject };
                 was_ignored && !may_leave(Private::OnceIgnoredFile, asked)
             });
             let Some(topmost) = ignored.last() else { return true };
@@ -80,6 +79,13 @@ impl Memory {
             false
         });
         held
+    }
+
+    /// Whether a path is in an ignored folder of the job, and neither the user nor git names it.
+    fn is_in_ignored_folder(&self, source: &Source, tracked: &Tracked, path: &[u8]) -> bool {
+        self.ignored.has_folder_of(path)
+            && !ancestors(path).any(|above| source.includes(above))
+            && !tracked.has(&source.root.join(path_of(path)))
     }
 
     /// Removes from a scan the files that would take long to read, only to be refused then.
