@@ -14,7 +14,6 @@ use tokio::time::timeout;
 use self::task::{Task, results_of};
 use self::watcher::Watcher;
 use super::Error;
-use super::history::Submission;
 use super::job::JobOptions;
 pub(crate) use super::project::editable::Source;
 use super::project::editable::{Editable, Memory, path_of};
@@ -292,10 +291,7 @@ impl Syncer {
         let array_or_job = whole_job(job).to_owned();
         let began = clock::now();
         let scan = spawn::blocking(move || {
-            let mut memory = memory.unwrap_or_else(|| {
-                let submission = Submission::read(&array_or_job).unwrap_or_default();
-                Memory::of(&source.root, submission)
-            });
+            let mut memory = memory.unwrap_or_else(|| Memory::of(&source.root, array_or_job));
             let Task { state, common, .. } = tasks.first().unwrap_or(&stored);
             let read = Editable::read(&source, state, common, &mut memory).map(|project| {
                 if let Some(watcher) = &mut watcher {

@@ -81,7 +81,7 @@ pub(crate) struct Submission {
     pub(crate) code: code::Fingerprint,
     /// The path and the text of each file with ignore rules, for `gpuvine sync`.
     pub(crate) rule_files: Vec<(OsString, String)>,
-    /// The folders that the job has although those rules ignore them.
+    /// The folders that the job has although a rule has ignored them, then or at a `sync`.
     pub(crate) ignored_folders: BTreeSet<ByteBuf>,
     /// The id of the job that this one repeats.
     pub(crate) repeats: Option<String>,
@@ -193,9 +193,23 @@ impl Submission {
         drop(self.lock);
     }
 
+    /// Changes the submission of a job, if this machine has it. Blocks.
+    pub(crate) fn change(job: &str, change: impl FnOnce(&mut Self)) {
+        let (Some(mut submission), Ok(path)) = (Self::read(job), path_of(&folder(), job)) else {
+            return;
+        };
+        change(&mut submission);
+        let new = path.with_extension(format!("{:x}", rand::random::<u64>()));
+        let saved = submission.write_to(&new).and_then(|()| fs::rename(&new, &path));
+        best_effort::log("change", &path, saved);
+    }
+
     fn write(&self, job: &str) -> io::Result<()> {
         create_folder()?;
-        let path = path_of(&folder(), job)?;
+        self.write_to(&path_of(&folder(), job)?)
+    }
+
+    fn write_to(&self, path: &Path) -> io::Result<()> {
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
         file.write_all(&cbor::encode(self))
     }

@@ -20,6 +20,7 @@ use crate::client::project::outgoing::{Asked, Private, may_leave};
 use crate::content::PrivateFolders;
 use crate::content::edits::version_of;
 use crate::content::ranks::is_of_other_rank;
+use crate::fs::lexical::path_in;
 use crate::model::edits::{PAGE, ProjectState, Skipped, Version};
 use crate::model::files::{Entry, Kind, Manifest, ancestors, is_in_or_at, split};
 use crate::model::outside::name_in_place;
@@ -46,12 +47,27 @@ impl Source {
 pub(in crate::client) struct Memory {
     hashes: Hashes,
     ignored: OnceIgnored,
+    /// The id of the job, or of its array.
+    job: String,
 }
 
 impl Memory {
-    pub(in crate::client) fn of(root: &Path, submission: Submission) -> Self {
+    pub(in crate::client) fn of(root: &Path, job: String) -> Self {
+        let submission = Submission::read(&job).unwrap_or_default();
         let ignored = OnceIgnored::of_job(root, &submission.rule_files, submission.ignored_folders);
-        Self { hashes: Hashes::of(root), ignored }
+        Self { hashes: Hashes::of(root), ignored, job }
+    }
+
+    /// Remembers what a scan has left out, also for later commands.
+    fn note_ignored(&mut self, root: &Path, scan: &Scan, common: &BTreeMap<ByteBuf, Version>) {
+        self.ignored.update(root, &scan.left_out);
+        let folders =
+            scan.left_out.iter().filter(|entry| entry.is_by_rule() && entry.path.ends_with('/'));
+        for folder in folders.map(|folder| ByteBuf::from(path_in(root, &folder.at))) {
+            if common.contains_key(&folder) && self.ignored.folders.insert(folder.clone()) {
+                Submission::change(&self.job, |stored| _ = stored.ignored_folders.insert(folder));
+            }
+        }
     }
 
     /// Removes from a scan what was ignored before, unless the job has it or the user names it.
@@ -168,7 +184,7 @@ impl Editable {
             let told = format!("{} has no files, so the job keeps its own", root.display());
             return Err(Error::usage(told));
         }
-        memory.ignored.update(&root, &found.left_out);
+        memory.note_ignored(&root, &found, common);
         let results = Earlier::new(&state.results, path_of(&state.start), true, None);
         let mut folders = BTreeSet::from([root.clone()]);
         let mut left_out: BTreeSet<_> = found.left_out.iter().map(|it| it.at.clone()).collect();

@@ -18,7 +18,7 @@ use serde_bytes::{ByteBuf, Bytes};
 
 use super::copies::originals_of;
 use super::git::ignore_file;
-use super::rules::{GIT, OWN, outer_rule_files};
+use super::rules::{GIT, outer_rule_files};
 use super::scan::LeftOut;
 use crate::best_effort;
 use crate::client::StateFolder;
@@ -35,8 +35,8 @@ pub(super) struct OnceIgnored {
     paths: BTreeSet<Vec<u8>>,
     /// The rules of a job's submission, which also cover later files. The first match decides.
     rules: Vec<Gitignore>,
-    /// See [`ignored_folders`].
-    folders: BTreeSet<ByteBuf>,
+    /// The folders that the job has although a rule has ignored them.
+    pub(super) folders: BTreeSet<ByteBuf>,
 }
 
 /// The paths and texts of the files with rules, in the order in which they apply. `inner` has those
@@ -89,7 +89,7 @@ impl OnceIgnored {
         let stored = stored.split(|byte| *byte == 0).filter(|path| !path.is_empty());
         self.paths.extend(stored.map(<[u8]>::to_vec));
 
-        let ignored = left_out.iter().filter(|entry| entry.why == GIT || entry.why == OWN);
+        let ignored = left_out.iter().filter(|entry| entry.is_by_rule());
         let mut new = Vec::new();
         for path in ignored.filter_map(|entry| entry.at.strip_prefix(root).ok()) {
             let path = path.as_os_str().as_bytes().to_vec();
@@ -119,7 +119,7 @@ impl OnceIgnored {
         !is_folder && originals_of(path).iter().any(|original| self.names(root, original, false))
     }
 
-    /// Whether a path is in one of the [`ignored_folders`] of the job.
+    /// Whether a path is in one of the ignored folders that the job has.
     pub(super) fn has_folder_of(&self, path: &[u8]) -> bool {
         ancestors(path).any(|above| self.folders.contains(Bytes::new(above)))
     }

@@ -405,6 +405,19 @@ async fn each_rule_of_the_submission_covers_later_files_that_git_does_not_track(
 }
 
 #[deadline::test]
+async fn a_folder_of_the_job_gets_no_new_files_after_a_rule_has_ignored_it_for_a_while() {
+    let mut desk = Desk::new(&[("notes/public", "1")]).await;
+    desk.start(&[]).await;
+    desk.write(".gitignore", "notes/");
+    assert_eq!(desk.sync(&[]).await, json!([1, 0, []]));
+    desk.write("notes/private", "2");
+    desk.write(".gitignore", "");
+    assert_eq!(desk.sync(&[]).await, json!([1, 0, [["notes/private", "was_ignored"]]]));
+    assert_eq!(desk.exec("cat notes/*").await, "1");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 async fn an_ignored_folder_that_one_job_gets_is_not_sent_to_another() {
     let mut desk = Desk::new(&[("read.sh", "cat data/rows.csv")]).await;
     desk.start(&[]).await;

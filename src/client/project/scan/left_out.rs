@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use crate::client::project::rules::GIT;
+use crate::client::project::rules::{GIT, OWN};
 
 /// Files and folders that are looked at to find out how large those that are left out are.
 const MEASURED_MAX: usize = 20_000;
@@ -21,6 +21,11 @@ pub(in crate::client) struct LeftOut {
 impl LeftOut {
     pub(in crate::client) fn is_ignored_by_git(&self) -> bool {
         self.why == GIT
+    }
+
+    /// Whether a rule of git or of `.gpuvineignore` leaves it out.
+    pub(in crate::client) fn is_by_rule(&self) -> bool {
+        self.why == GIT || self.why == OWN
     }
 
     /// Its size in bytes. `room` is how many files may still be looked at for this.
