@@ -115,8 +115,8 @@ impl Upload<'_> {
                 None if self.start.infers_results() => list_project(&project.root, &places, None)?,
                 None => list_project(&project.root, &places, earlier)?,
             };
-            // This comes before `complete`, which forgets the ignored paths that the job gets.
-            OnceIgnored::default().update(&project.root, &listed.left_out);
+            // `complete` forgets the ignored paths that the job gets, and finds others in them.
+            let mut once_ignored = listed.left_out.clone();
             let rule_files = listed.rule_files.clone();
             let additions = self.start.additions();
             let complete = || listed.complete(&project.root, &places, earlier, additions);
@@ -131,6 +131,8 @@ impl Upload<'_> {
             let unlisted =
                 earlier.and_then(|earlier| found.unlisted_results(&project.root, &places, earlier));
             let left_out = found.left_out.clone();
+            once_ignored.extend_from_slice(&left_out);
+            OnceIgnored::default().update(&project.root, &once_ignored);
             let results = found.results.clone();
             let mut upload = Upload { results: Some(&results), ..self };
             project.check_start(&left_out)?;

@@ -196,7 +196,10 @@ async fn the_first_job_without_the_index_names_again_what_is_left_out() {
     let told = desk.run("gpuvine run sh list.sh").await;
     assert!(!told.contains(left_out), "{told}");
 
-    desk.prints(&format!("{FORGET}; gpuvine run --auto sh list.sh"), &[left_out]).await;
+    // The second of these jobs differs from the first only by its index.
+    for _ in 0..2 {
+        desk.prints(&format!("{FORGET}; gpuvine run --auto sh list.sh"), &[left_out]).await;
+    }
     desk.mesh.stop().await.unwrap();
 }
 

@@ -423,9 +423,15 @@ async fn an_ignored_folder_that_one_job_gets_is_not_sent_to_another() {
     desk.start(&[]).await;
     desk.write(".gitignore", "data/");
     desk.write("data/rows.csv", "1");
+    desk.write("data/.gpuvineignore", "mine.csv");
+    desk.write("data/mine.csv", "2");
     assert_eq!(desk.ok(&["run", "-G0", "--auto", "sh", "read.sh"]).await, "1");
     desk.delete(".gitignore");
+    desk.delete("data/.gpuvineignore");
     assert_eq!(desk.sync(&[]).await, json!([0, 0, [["data", "was_ignored"]]]));
+
+    let named = desk.sync(&["--include", "data"]).await;
+    assert_eq!(named, json!([1, 0, [["data/mine.csv", "was_ignored"]]]));
     desk.mesh.stop().await.unwrap();
 }
 
