@@ -8,7 +8,7 @@ pub(crate) mod code;
 pub(crate) mod elements;
 pub(crate) mod graph;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -81,8 +81,8 @@ pub(crate) struct Submission {
     pub(crate) code: code::Fingerprint,
     /// The path and the text of each file with ignore rules, for `gpuvine sync`.
     pub(crate) rule_files: Vec<(OsString, String)>,
-    /// The folders that the job has although a rule has ignored them, then or at a `sync`.
-    pub(crate) ignored_folders: BTreeSet<ByteBuf>,
+    /// When `sync --include` has last named each path.
+    pub(crate) included: BTreeMap<ByteBuf, WallTime>,
     /// The id of the job that this one repeats.
     pub(crate) repeats: Option<String>,
     /// Set if the job repeats only some elements of an array.

@@ -18,6 +18,7 @@ mod packs;
 pub(crate) mod revision;
 mod rules;
 mod scan;
+mod seen_rules;
 mod sources;
 pub(crate) mod sweeps;
 pub(crate) mod upload;
@@ -27,7 +28,6 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 pub(super) use self::hashes::{hashed, unread};
-pub(super) use self::once_ignored::{ignored_folders, rule_files};
 pub(crate) use self::rules::Tracked;
 pub(super) use self::scan::{
     Additions, EarlierJobs, Inherited, LINK_TO, LeftOut, Patterns, Role, Scan, Unasked,

@@ -274,8 +274,8 @@ impl Sender<'_> {
             Upload { startup: startup.as_ref(), ..upload }.send_all(&mut submit, scan).await?;
         let startup = startup.filter(Startup::is_used);
         self.note_code(submission.as_deref_mut(), &sent, command);
-        if let Some((submission, project)) = submission.as_mut().zip(project) {
-            recording::note_rules(submission, &project.root, &sent);
+        if let Some(submission) = &mut submission {
+            submission.rule_files.clone_from(&sent.rule_files);
         }
         if let Some((results, earlier)) = results.as_ref().zip(start.earlier()) {
             let chosen = project.map(|_| &sent.results);

@@ -1,5 +1,7 @@
 //! Lists the files of a project whose edits a running job gets.
 
+mod ignored_before;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::io::ErrorKind::{NotADirectory, NotFound};
@@ -9,14 +11,11 @@ use std::sync::Arc;
 
 use serde_bytes::{ByteBuf, Bytes};
 
+use self::ignored_before::IgnoredBefore;
 use super::hashes::{Hashes, UNASKED_READ_MAX};
 use super::is_summary;
-use super::once_ignored::OnceIgnored;
-use super::rules::Tracked;
 use super::scan::{Earlier, Scan, What, scan};
 use crate::client::Error;
-use crate::client::history::Submission;
-use crate::client::project::outgoing::{Asked, Private, may_leave};
 use crate::content::PrivateFolders;
 use crate::content::edits::version_of;
 use crate::content::ranks::is_of_other_rank;
@@ -37,71 +36,15 @@ pub(crate) struct Source {
     pub(crate) included: Vec<PathBuf>,
 }
 
-impl Source {
-    fn includes(&self, path: &[u8]) -> bool {
-        self.included.iter().any(|named| path_of(path) == named)
-    }
-}
-
 /// What one scan leaves for the next.
 pub(in crate::client) struct Memory {
     hashes: Hashes,
-    ignored: OnceIgnored,
-    /// The id of the job, or of its array.
-    job: String,
+    ignored: IgnoredBefore,
 }
 
 impl Memory {
     pub(in crate::client) fn of(root: &Path, job: String) -> Self {
-        let submission = Submission::read(&job).unwrap_or_default();
-        let ignored = OnceIgnored::of_job(root, &submission.rule_files, submission.ignored_folders);
-        Self { hashes: Hashes::of(root), ignored, job }
-    }
-
-    /// Remembers what a scan has left out, also for later commands.
-    fn note_ignored(&mut self, root: &Path, scan: &Scan, common: &BTreeMap<ByteBuf, Version>) {
-        self.ignored.update(root, &scan.left_out);
-        let folders =
-            scan.left_out.iter().filter(|entry| entry.is_by_rule() && entry.path.ends_with('/'));
-        for folder in folders.map(|folder| ByteBuf::from(path_in(root, &folder.at))) {
-            if common.contains_key(&folder) && self.ignored.folders.insert(folder.clone()) {
-                Submission::change(&self.job, |stored| _ = stored.ignored_folders.insert(folder));
-            }
-        }
-    }
-
-    /// Removes from a scan what was ignored before, unless the job has it or the user names it.
-    /// Returns those paths.
-    fn hold_back_ignored(
-        &self,
-        source: &Source,
-        scan: &mut Scan,
-        common: &BTreeMap<ByteBuf, Version>,
-    ) -> BTreeMap<Vec<u8>, Skipped> {
-        let tracked = Tracked::of(&source.root);
-        let mut held = BTreeMap::new();
-        scan.found.retain(|found| {
-            let new =
-                ancestors(&found.path).take_while(|path| !common.contains_key(Bytes::new(path)));
-            let ignored = new.filter(|path| {
-                let is_folder = *path != found.path || found.what == What::Folder;
-                let was_ignored = self.ignored.contains(&source.root, path_of(path), is_folder)
-                    || self.is_in_ignored_folder(source, &tracked, path);
-                let asked = if source.includes(path) { Asked::ByUser } else { Asked::WithProject };
-                was_ignored && !may_leave(Private::OnceIgnoredFile, asked)
-            });
-            let Some(topmost) = ignored.last() else { return true };
-            held.insert(topmost.to_vec(), Skipped::WasIgnored);
-            false
-        });
-        held
-    }
-
-    /// Whether a path is in an ignored folder of the job, and neither the user nor git names it.
-    fn is_in_ignored_folder(&self, source: &Source, tracked: &Tracked, path: &[u8]) -> bool {
-        self.ignored.has_folder_of(path)
-            && !ancestors(path).any(|above| source.includes(above))
-            && !tracked.has(&source.root.join(path_of(path)))
+        Self { hashes: Hashes::of(root), ignored: IgnoredBefore::of(root, job) }
     }
 
     /// Removes from a scan the files that would take long to read, only to be refused then.
@@ -184,7 +127,7 @@ impl Editable {
             let told = format!("{} has no files, so the job keeps its own", root.display());
             return Err(Error::usage(told));
         }
-        memory.note_ignored(&root, &found, common);
+        memory.ignored.update(&root, &found);
         let results = Earlier::new(&state.results, path_of(&state.start), true, None);
         let mut folders = BTreeSet::from([root.clone()]);
         let mut left_out: BTreeSet<_> = found.left_out.iter().map(|it| it.at.clone()).collect();
@@ -205,8 +148,7 @@ impl Editable {
         });
 
         found.exclude(&found.unasked(&root, |path| common.contains_key(Bytes::new(path))));
-        let mut held_back = memory.hold_back_ignored(source, &mut found, common);
-        check_included(source, &found, &held_back)?;
+        let mut held_back = memory.ignored.hold_back(source, &mut found, common)?;
         held_back.extend(memory.hold_back_large(source, &mut found));
         let private_folders = std::mem::take(&mut found.private_folders);
         let manifest = memory.hashes.manifest(&root, found)?.into();
@@ -246,26 +188,6 @@ impl Editable {
             && !ancestors(path).any(|above| self.left_out.contains(&self.root.join(path_of(above))))
             && (is_gone() || ancestors(path).any(is_link))
     }
-}
-
-/// `--include` neither overrides a rule that still exists, nor sends a part of an ignored folder.
-fn check_included(
-    source: &Source,
-    scan: &Scan,
-    held_back: &BTreeMap<Vec<u8>, Skipped>,
-) -> Result<(), Error> {
-    for named in &source.included {
-        if let Some(cause) = scan.left_out.iter().find(|entry| named.starts_with(&entry.path)) {
-            let message = format!("--include {}: a rule still leaves it out", named.display());
-            let hint = format!("first add `!{}` to .gpuvineignore", cause.path);
-            return Err(Error::usage(message).hint(hint));
-        }
-        if ancestors(named.as_os_str().as_bytes()).any(|above| held_back.contains_key(above)) {
-            let message = format!("--include {}: its whole directory was ignored", named.display());
-            return Err(Error::usage(message).hint("name the directory, or use `gpuvine cp`"));
-        }
-    }
-    Ok(())
 }
 
 pub(in crate::client) fn path_of(bytes: &[u8]) -> &Path {

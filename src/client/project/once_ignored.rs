@@ -4,27 +4,18 @@
 //! processes append to the list of a project. Each path in it stands between two NUL bytes, so an
 //! unfinished write spoils no later path.
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use ignore::gitignore::Gitignore;
-use serde_bytes::{ByteBuf, Bytes};
-
-use super::copies::originals_of;
-use super::git::ignore_file;
-use super::rules::{GIT, outer_rule_files};
 use super::scan::LeftOut;
 use crate::best_effort;
 use crate::client::StateFolder;
 use crate::content::hash;
-use crate::model::files::{Kind, Manifest, ancestors};
-use crate::model::order::Order as _;
 
 /// If more paths than this are listed but not ignored at present, the deleted ones are forgotten.
 const FORMER_MAX: usize = 10_000;
@@ -33,55 +24,9 @@ const FORMER_MAX: usize = 10_000;
 pub(super) struct OnceIgnored {
     /// Relative to the project.
     paths: BTreeSet<Vec<u8>>,
-    /// The rules of a job's submission, which also cover later files. The first match decides.
-    rules: Vec<Gitignore>,
-    /// The folders that the job has although a rule has ignored them.
-    pub(super) folders: BTreeSet<ByteBuf>,
-}
-
-/// The paths and texts of the files with rules, in the order in which they apply. `inner` has those
-/// in the project. Git's other rules apply as a further `.gitignore` at its top would.
-pub(in crate::client) fn rule_files(root: &Path, inner: &[PathBuf]) -> Vec<(OsString, String)> {
-    let mut inner = Vec::from_iter(inner);
-    inner.order_by_key(|file| (file.ends_with(GIT), Reverse(file.iter().count())));
-
-    let inner = inner.into_iter().map(|file| (file.into(), root.join(file)));
-    let outer = outer_rule_files(root).map(|file| (GIT.into(), file));
-    let read = |(path, file): (OsString, PathBuf)| Some((path, ignore_file::text_of(&file).ok()?));
-    inner.chain(outer).filter_map(read).collect()
-}
-
-/// The topmost folders that a job gets although the rules in `files` ignore them. Such a folder has
-/// earlier results, inputs or tracked files, and its later files may still be private.
-pub(in crate::client) fn ignored_folders(
-    root: &Path,
-    files: &[(OsString, String)],
-    sent: &Manifest,
-) -> BTreeSet<ByteBuf> {
-    let mut ignored = OnceIgnored::of_job(root, files, BTreeSet::new());
-    for folder in sent.entries.iter().filter(|entry| entry.kind == Kind::Folder) {
-        let path = Path::new(OsStr::from_bytes(&folder.path));
-        if !ignored.has_folder_of(&folder.path) && ignored.names(root, path, true) {
-            ignored.folders.insert(folder.path.clone());
-        }
-    }
-    ignored.folders
 }
 
 impl OnceIgnored {
-    /// `files` come from [`rule_files`], and `folders` from [`ignored_folders`].
-    pub(super) fn of_job(
-        root: &Path,
-        files: &[(OsString, String)],
-        folders: BTreeSet<ByteBuf>,
-    ) -> Self {
-        let rules = files.iter().filter_map(|(file, text)| {
-            let file = root.join(file);
-            ignore_file::parse(file.parent()?, &file, text).ok()
-        });
-        Self { paths: BTreeSet::new(), rules: rules.collect(), folders }
-    }
-
     /// Adds the stored paths and those that a scan has left out, and stores the new ones. Blocks.
     pub(super) fn update(&mut self, root: &Path, left_out: &[LeftOut]) {
         let file = folder().join(hash(root.as_os_str().as_bytes()).to_string());
@@ -111,27 +56,8 @@ impl OnceIgnored {
         best_effort::log("list ignored files in", &file, written);
     }
 
-    /// Whether a rule has ignored this path, or a file of which it is a copy.
-    pub(super) fn contains(&self, root: &Path, path: &Path, is_folder: bool) -> bool {
-        if self.names(root, path, is_folder) {
-            return true;
-        }
-        !is_folder && originals_of(path).iter().any(|original| self.names(root, original, false))
-    }
-
-    /// Whether a path is in one of the ignored folders that the job has.
-    pub(super) fn has_folder_of(&self, path: &[u8]) -> bool {
-        ancestors(path).any(|above| self.folders.contains(Bytes::new(above)))
-    }
-
-    fn names(&self, root: &Path, path: &Path, is_folder: bool) -> bool {
-        let whole = root.join(path);
-        let folder = whole.parent().unwrap_or(root);
-        let above = self.rules.iter().filter(|rules| folder.starts_with(rules.path()));
-        let mut matches = above.map(|rules| rules.matched(&whole, is_folder));
-
+    pub(super) fn contains(&self, path: &Path) -> bool {
         self.paths.contains(path.as_os_str().as_bytes())
-            || matches.find(|found| !found.is_none()).is_some_and(|found| found.is_ignore())
     }
 }
 

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use data_encoding::BASE64;
@@ -17,6 +17,7 @@ use super::direct::Startup;
 use super::hashes::UNASKED_READ_MAX;
 use super::once_ignored::OnceIgnored;
 use super::outgoing::Secrecy;
+use super::seen_rules::{RuleFiles, remember_rules};
 use super::{Chosen, LINK_TO, LeftOut, Project, Scan, Sources, is_summary, list_project, unread};
 use crate::api::client::Client;
 use crate::api::{ApiError, Code, SubmitFiles, messages};
@@ -72,8 +73,8 @@ pub(crate) struct Sent {
     pub(in crate::client) files: Option<SubmitFiles>,
     pub(crate) manifest: Arc<Manifest>,
     pub(crate) results: Chosen,
-    /// The files with ignore rules in the project.
-    pub(in crate::client) rule_files: Vec<PathBuf>,
+    /// The ignore rules that the project has had.
+    pub(in crate::client) rule_files: RuleFiles,
 }
 
 impl Sent {
@@ -115,9 +116,9 @@ impl Upload<'_> {
                 None if self.start.infers_results() => list_project(&project.root, &places, None)?,
                 None => list_project(&project.root, &places, earlier)?,
             };
+            let rule_files = remember_rules(&project.root, &listed.rule_files);
             // `complete` forgets the ignored paths that the job gets, and finds others in them.
             let mut once_ignored = listed.left_out.clone();
-            let rule_files = listed.rule_files.clone();
             let additions = self.start.additions();
             let complete = || listed.complete(&project.root, &places, earlier, additions);
             let mut found = match additions.included.is_empty() {

@@ -1,7 +1,6 @@
 //! Completes the [`Submission`] of a job while the job is sent.
 
 use std::ffi::OsString;
-use std::path::Path;
 
 use super::Sender;
 use crate::api::{ExpectedEnd, Submit, SubmitAfter};
@@ -9,7 +8,7 @@ use crate::client::history::{Submission, has_input};
 use crate::client::inference::Decision;
 use crate::client::job::JobOptions;
 use crate::client::project::upload::Sent;
-use crate::client::project::{Project, ignored_folders, is_summary, rule_files};
+use crate::client::project::{Project, is_summary};
 use crate::model::compat::task::TaskOptions;
 use crate::model::files::{Entry, Kind};
 use crate::results::indexes::mark_index;
@@ -46,12 +45,6 @@ pub(super) fn note_decision(submission: &mut Submission, decision: &Decision) {
         [&decision.withheld_variables[..], &decision.secret_variables].concat();
     let passed: Vec<OsString> = decision.variables.iter().map(|(name, _)| name.into()).collect();
     submission.note_variables(passed.iter());
-}
-
-/// Notes what was ignored in a project, so that a later `sync` does not send that.
-pub(super) fn note_rules(submission: &mut Submission, root: &Path, sent: &Sent) {
-    submission.rule_files = rule_files(root, &sent.rule_files);
-    submission.ignored_folders = ignored_folders(root, &submission.rule_files, &sent.manifest);
 }
 
 impl Sender<'_> {

@@ -1,0 +1,131 @@
+//! Decides which new files a job does not get because a rule has ignored them before.
+
+use std::collections::BTreeMap;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
+use serde_bytes::{ByteBuf, Bytes};
+
+use super::{Source, path_of};
+use crate::client::Error;
+use crate::client::history::Submission;
+use crate::client::project::copies::originals_of;
+use crate::client::project::once_ignored::OnceIgnored;
+use crate::client::project::outgoing::{Asked, Private, may_leave};
+use crate::client::project::rules::Tracked;
+use crate::client::project::scan::{Scan, What};
+use crate::client::project::seen_rules::SeenRules;
+use crate::clock;
+use crate::model::edits::{Skipped, Version};
+use crate::model::files::ancestors;
+use crate::model::time::WallTime;
+
+/// What this machine knows about the earlier rules of the project of one job. All methods block.
+pub(super) struct IgnoredBefore {
+    /// The id of the job, or of its array.
+    job: String,
+    paths: OnceIgnored,
+    rules: SeenRules,
+    /// See [`Submission::included`].
+    included: BTreeMap<ByteBuf, WallTime>,
+}
+
+impl IgnoredBefore {
+    pub(super) fn of(root: &Path, job: String) -> Self {
+        let Submission { rule_files, at, .. } = Submission::read(&job).unwrap_or_default();
+        let rules = SeenRules::of_job(root, &rule_files, at);
+        Self { job, paths: OnceIgnored::default(), rules, included: BTreeMap::new() }
+    }
+
+    /// Stores what a scan has found, and reads what other commands have stored.
+    pub(super) fn update(&mut self, root: &Path, scan: &Scan) {
+        self.paths.update(root, &scan.left_out);
+        self.rules.update(root, &scan.rule_files);
+        self.included = Submission::read(&self.job).unwrap_or_default().included;
+    }
+
+    /// Removes from a scan what was ignored before, unless the job has it or the user names it.
+    /// Returns those paths.
+    pub(super) fn hold_back(
+        &self,
+        source: &Source,
+        scan: &mut Scan,
+        common: &BTreeMap<ByteBuf, Version>,
+    ) -> Result<BTreeMap<Vec<u8>, Skipped>, Error> {
+        let tracked = Tracked::of(&source.root);
+        let mut held = BTreeMap::new();
+        scan.found.retain(|found| {
+            let new =
+                ancestors(&found.path).take_while(|path| !common.contains_key(Bytes::new(path)));
+            let ignored = new.filter(|path| {
+                let is_folder = *path != found.path || found.what == What::Folder;
+                let was_ignored = self.was_ignored(&source.root, path_of(path), is_folder)
+                    || self.is_in_ignored_folder(source, &tracked, path);
+                let asked = if source.includes(path) { Asked::ByUser } else { Asked::WithProject };
+                was_ignored && !may_leave(Private::OnceIgnoredFile, asked)
+            });
+            let Some(topmost) = ignored.last() else { return true };
+            held.insert(topmost.to_vec(), Skipped::WasIgnored);
+            false
+        });
+
+        source.check_included(scan, &held)?;
+        self.remember_included(source);
+        Ok(held)
+    }
+
+    /// Whether a rule has ignored this path, or a file of which it is a copy.
+    fn was_ignored(&self, root: &Path, path: &Path, is_folder: bool) -> bool {
+        let has_matched = |path: &Path| {
+            self.paths.contains(path)
+                || self.rules.last_match(&root.join(path), is_folder).is_some()
+        };
+        has_matched(path) || !is_folder && originals_of(path).iter().any(|it| has_matched(it))
+    }
+
+    /// Whether a rule has ignored a folder above a path, and neither the user nor git has named the
+    /// path or one of its folders since then.
+    fn is_in_ignored_folder(&self, source: &Source, tracked: &Tracked, path: &[u8]) -> bool {
+        let folders = ancestors(path).skip(1).map(|folder| source.root.join(path_of(folder)));
+        let ignored = folders.filter_map(|folder| self.rules.last_match(&folder, true)).max();
+        let is_named = |above: &[u8]| {
+            source.includes(above) || self.included.get(Bytes::new(above)).copied() > ignored
+        };
+        ignored.is_some()
+            && !ancestors(path).any(is_named)
+            && !tracked.has(&source.root.join(path_of(path)))
+    }
+
+    fn remember_included(&self, source: &Source) {
+        if source.included.is_empty() {
+            return;
+        }
+        let paths = source.included.iter().map(|path| ByteBuf::from(path.as_os_str().as_bytes()));
+        let included = paths.map(|path| (path, clock::file_time()));
+        Submission::change(&self.job, |submission| submission.included.extend(included));
+    }
+}
+
+impl Source {
+    fn includes(&self, path: &[u8]) -> bool {
+        self.included.iter().any(|named| path_of(path) == named)
+    }
+
+    /// `--include` neither overrides a rule that still exists, nor sends a part of an ignored
+    /// folder.
+    fn check_included(&self, scan: &Scan, held: &BTreeMap<Vec<u8>, Skipped>) -> Result<(), Error> {
+        for named in &self.included {
+            let option = format!("--include {}", named.display());
+            if let Some(cause) = scan.left_out.iter().find(|entry| named.starts_with(&entry.path)) {
+                let hint = format!("first add `!{}` to .gpuvineignore", cause.path);
+                let message = format!("{option}: a rule still leaves it out");
+                return Err(Error::usage(message).hint(hint));
+            }
+            if ancestors(named.as_os_str().as_bytes()).any(|above| held.contains_key(above)) {
+                let message = format!("{option}: its whole directory was ignored");
+                return Err(Error::usage(message).hint("name the directory, or use `gpuvine cp`"));
+            }
+        }
+        Ok(())
+    }
+}

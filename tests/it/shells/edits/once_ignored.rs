@@ -1,0 +1,179 @@
+//! A job gets no file that a rule has ignored before, unless the user names that file.
+
+use gpuvine::api::JobStatus;
+use serde_json::json;
+
+use super::{Desk, WAITS};
+
+#[deadline::test]
+async fn a_shell_follows_edits_but_gets_nothing_that_was_ignored() {
+    let mut desk = Desk::new(&[(".gitignore", ".env"), (".env", "secret")]).await;
+    let beta = &desk.mesh.nodes[1];
+    let shell = beta.gpuvine(&["shell", "-G0", "--node", "alpha"]);
+    let (_window, terminal) = pty_process::open().unwrap();
+    let command = pty_process::Command::new(shell.as_std().get_program());
+    let command = command.args(shell.as_std().get_args()).current_dir(&desk.root);
+    let variables = shell.as_std().get_envs().filter_map(|(name, value)| Some((name, value?)));
+    let _shell = command.envs(variables).kill_on_drop(true).spawn(terminal).unwrap();
+    let running = beta.until("the shell", |view| {
+        view.jobs.iter().find(|job| job.state == JobStatus::Running).map(|job| job.id.clone())
+    });
+    desk.job = running.await.unwrap();
+    desk.write("new/deep/code", "2");
+    desk.until("cat new/deep/code", "2").await;
+    desk.write(".gitignore", "other");
+    desk.until("cat .gitignore", "other").await;
+    assert_eq!(desk.exec("test -e .env || printf missing").await, "missing");
+    assert_eq!(desk.sync(&[]).await, json!([0, 0, [[".env", "was_ignored"]]]));
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn what_was_ignored_at_the_submission_is_sent_only_by_name() {
+    let mut desk = Desk::new(&[(".gitignore", ".env\nkeys/"), ("keys/a", "2")]).await;
+    desk.start(&[]).await;
+    desk.write(".env", "1");
+    desk.write(".gitignore", "");
+    desk.write(".env.save", "1");
+    let held = [".env", ".env.save", "keys"].map(|path| [path, "was_ignored"]);
+    assert_eq!(desk.sync(&[]).await, json!([1, 0, held]));
+    assert_eq!(desk.exec("cat .env* keys/a 2>/dev/null; true").await, "");
+
+    assert_eq!(desk.call(&["sync", &desk.job, "--include", "keys/a"]).await.0, 2);
+    assert_eq!(desk.call(&["sync", &desk.job, "--include", ".git/HEAD"]).await.0, 2);
+    let named = desk.sync(&["--include", ".env", "--include", "keys/"]).await;
+    assert_eq!(named, json!([2, 0, [held[1]]]));
+    desk.write(".env", "3");
+    assert_eq!(desk.sync(&[]).await, json!([1, 0, [held[1]]]));
+    assert_eq!(desk.exec("cat .env* keys/a").await, "32");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_new_file_in_an_ignored_folder_that_the_job_has_is_sent_only_by_name() {
+    let files = [("write.sh", "mkdir -p dist; echo 1 > dist/model"), ("wait.sh", WAITS)];
+    let mut desk = Desk::new(&files).await;
+    desk.write(".gitignore", "dist/");
+    desk.ok(&["run", "-G0", "--out", "dist", "sh", "write.sh"]).await;
+    let names = ["dist/early.py", "dist/late.py"];
+    for options in [&["--auto"][..], &["--out", "dist"], &["--out", "dist/model"]] {
+        desk.write(".gitignore", "dist/");
+        let submit = [&["submit", "-G0"], options, &["sh", "wait.sh"]].concat();
+        desk.job = desk.ok(&submit).await.trim().to_owned();
+        desk.until("test -p $TMPDIR/end && echo yes", "yes\n").await;
+        assert_eq!(desk.exec("ls dist").await, "model\n");
+        desk.write(names[0], "2");
+        desk.write(names[1], "3");
+        desk.write(".gitignore", "");
+        let held = names.map(|path| [path, "was_ignored"]);
+        assert_eq!(desk.sync(&[]).await, json!([1, 0, held]), "{options:?}");
+        assert_eq!(desk.exec("ls dist").await, "model\n");
+
+        assert_eq!(desk.sync(&["--include", names[0]]).await, json!([1, 0, [held[1]]]));
+        assert_eq!(desk.sync(&["--include", "dist"]).await, json!([1, 0, []]));
+        desk.end().await;
+        names.iter().for_each(|path| desk.delete(path));
+    }
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn each_rule_of_the_submission_covers_later_files_that_git_does_not_track() {
+    if crate::support::lacks("git") {
+        return;
+    }
+    let files = [("logs/.gitignore", "*"), ("src/data/load.py", "1")];
+    let mut desk = Desk::new(&files).await;
+    let root = desk.root.clone();
+    let git = |words: &[&str]| {
+        let status = std::process::Command::new("git").args(words).current_dir(&root).status();
+        assert!(status.unwrap().success());
+    };
+    desk.delete(".git");
+    git(&["init", "-q"]);
+    desk.write(".git/info/exclude", ".env\ndata/");
+    git(&["add", "-f", "src/data/load.py"]);
+    desk.start(&[]).await;
+
+    let private = [".env", "logs/mine", "src/data/rows"];
+    private.iter().for_each(|path| desk.write(path, "2"));
+    desk.write("src/data/split.py", "3");
+    git(&["add", "-f", "src/data/split.py"]);
+    desk.delete(".git/info/exclude");
+    desk.delete("logs/.gitignore");
+    assert_eq!(desk.sync(&[]).await, json!([1, 0, private.map(|path| [path, "was_ignored"])]));
+    assert_eq!(desk.exec("cat .env logs/* src/data/* 2>/dev/null; true").await, "13");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_folder_of_the_job_gets_no_new_files_after_a_rule_has_ignored_it_for_a_while() {
+    let mut desk = Desk::new(&[("notes/public", "1")]).await;
+    desk.start(&[]).await;
+    desk.write(".gitignore", "notes/");
+    assert_eq!(desk.sync(&[]).await, json!([1, 0, []]));
+    desk.write("notes/private", "2");
+    desk.write(".gitignore", "");
+    assert_eq!(desk.sync(&[]).await, json!([1, 0, [["notes/private", "was_ignored"]]]));
+    assert_eq!(desk.exec("cat notes/*").await, "1");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_rule_that_only_another_submission_has_seen_covers_the_new_files_of_a_job() {
+    let mut desk = Desk::new(&[("notes/public", "1")]).await;
+    desk.start(&[]).await;
+    desk.write(".gitignore", "notes/\n*.key");
+    desk.write("notes/early", "2");
+    desk.submit(&[], "true").await;
+    desk.write("notes/late", "3");
+    desk.write("late.key", "4");
+    desk.delete(".gitignore");
+    let held = ["late.key", "notes/early", "notes/late"].map(|path| [path, "was_ignored"]);
+    assert_eq!(desk.sync(&[]).await, json!([0, 0, held]));
+
+    // A job that was submitted without the rule gets new files, and the first job still does not.
+    let first = desk.job.clone();
+    desk.start(&[]).await;
+    desk.write("notes/new", "5");
+    assert_eq!(desk.sync(&[]).await, json!([1, 0, []]));
+    desk.job = first;
+    assert_eq!(desk.sync(&[]).await[0], 0);
+    assert_eq!(desk.exec("cat notes/* *.key 2>/dev/null; true").await, "1");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_folder_that_was_included_gets_new_files_until_a_rule_ignores_it_again() {
+    let mut desk = Desk::new(&[(".gitignore", "notes/"), ("notes/first", "1")]).await;
+    desk.start(&[]).await;
+    desk.delete(".gitignore");
+    assert_eq!(desk.sync(&["--include", "notes"]).await, json!([1, 1, []]));
+    desk.write("notes/second", "2");
+    assert_eq!(desk.sync(&[]).await, json!([1, 0, []]));
+
+    desk.write(".gitignore", "notes/");
+    desk.submit(&[], "true").await;
+    desk.write("notes/third", "3");
+    desk.delete(".gitignore");
+    assert_eq!(desk.sync(&[]).await, json!([0, 0, [["notes/third", "was_ignored"]]]));
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn an_ignored_folder_that_one_job_gets_is_not_sent_to_another() {
+    let mut desk = Desk::new(&[("read.sh", "cat data/rows.csv")]).await;
+    desk.start(&[]).await;
+    desk.write(".gitignore", "data/");
+    desk.write("data/rows.csv", "1");
+    desk.write("data/.gpuvineignore", "mine.csv");
+    desk.write("data/mine.csv", "2");
+    assert_eq!(desk.ok(&["run", "-G0", "--auto", "sh", "read.sh"]).await, "1");
+    desk.delete(".gitignore");
+    desk.delete("data/.gpuvineignore");
+    assert_eq!(desk.sync(&[]).await, json!([0, 0, [["data", "was_ignored"]]]));
+
+    let named = desk.sync(&["--include", "data"]).await;
+    assert_eq!(named, json!([1, 0, [["data/mine.csv", "was_ignored"]]]));
+    desk.mesh.stop().await.unwrap();
+}
