@@ -23,7 +23,8 @@
 //!
 //! The index (`index.rs`) stores the accounts and the hashes of one project. Without the index, a
 //! result may get a second name, and `rebuild.rs` asks the nodes what they keep. No file is lost.
-//! `coverage.rs` says which results a new index, or a copy of a project, may lack.
+//! `coverage.rs` says which results a new index, or a copy of a project, may lack, and
+//! `marks.rs` shows that a project has had another index.
 
 pub(crate) mod account;
 pub(crate) mod arrival;
@@ -35,6 +36,7 @@ mod indexed_job;
 pub(crate) mod indexes;
 pub(crate) mod lending;
 pub(crate) mod limits;
+pub(crate) mod marks;
 mod plan;
 mod rebuild;
 pub(crate) mod rule;

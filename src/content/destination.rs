@@ -51,6 +51,7 @@ use crate::fs::space::Space;
 use crate::fs::stamp::{Stamp, new_name, timestamps};
 use crate::model::files::{Entry, FileHash, Kind, Manifest, join, split};
 use crate::model::text::printable_bytes;
+use crate::results::marks::Marker;
 use crate::results::rule::Conflict;
 use crate::results::scope::Left;
 
@@ -69,6 +70,7 @@ pub(crate) struct Destination {
     owner: Option<(u32, u32)>,
     /// Protects files that were changed here.
     guard: Option<Guard>,
+    marker: Arc<Marker>,
     /// If set, the present files are compared only while somebody has this.
     wanted: Option<Weak<()>>,
     /// Set during a transfer from a job that has not succeeded, or not yet.
@@ -151,6 +153,7 @@ impl Destination {
             renamed: None,
             owner: None,
             guard: None,
+            marker: Marker::new().into(),
             wanted: None,
             interrupted: None,
             left_on_node: Arc::default(),

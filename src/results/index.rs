@@ -34,6 +34,9 @@ use crate::model::time::WallTime;
 const KEPT_JOBS: usize = 1_000;
 const KEPT_FILES: usize = 100_000;
 
+/// The extension of the index of a project's shared paths.
+pub(super) const SHARED: &str = "shared";
+
 /// Cheap to clone. All methods block.
 #[derive(Clone, Debug)]
 pub(crate) struct ResultIndex {
@@ -111,6 +114,10 @@ impl ResultIndex {
 
     pub(crate) fn path(&self) -> &Path {
         &self.path
+    }
+
+    pub(super) fn is_of_shared_paths(&self) -> bool {
+        self.path.extension().is_some_and(|extension| extension == SHARED)
     }
 
     /// Changes with each record about a job or a file.

@@ -14,7 +14,8 @@ use serde_bytes::{ByteBuf, Bytes};
 
 use super::account::Account;
 use super::coverage::IndexMark;
-use super::index::{Common, IndexedJob, ResultIndex, link_name};
+use super::index::{Common, IndexedJob, ResultIndex, SHARED, link_name};
+use super::marks::take_over_marks;
 use crate::api::JobView;
 use crate::best_effort;
 use crate::client::StateFolder;
@@ -43,7 +44,7 @@ pub(crate) fn index_of(root: &Path) -> ResultIndex {
 /// The index of what has come from the shared paths of a project. In the main index, those files
 /// would be earlier results, which another job may replace while their path is still on its node.
 pub(crate) fn shared_index_of(root: &Path) -> ResultIndex {
-    open(index_of(root).path().with_extension("shared"))
+    open(index_of(root).path().with_extension(SHARED))
 }
 
 /// The index in this file.
@@ -131,9 +132,11 @@ pub(crate) fn start_index(root: &Path) {
     }
     index_of(root).create();
     for own in KINDS.map(|of| of(root)).iter().filter(|own| own.is_empty()) {
-        for (path, common) in equal_results(root, &latest_indexes(own.path().extension())) {
+        let originals = latest_indexes(own.path().extension());
+        for (path, common) in equal_results(root, &originals) {
             own.set_common(&path, common);
         }
+        take_over_marks(root, own, &originals);
     }
 }
 

@@ -136,10 +136,4 @@ impl Destination {
             is_unasked: false,
         })
     }
-
-    fn record(&self, path: &[u8], common: Common) {
-        if let Some(Guard { index: Some(index), .. }) = &self.guard {
-            index.set_common(path, common);
-        }
-    }
 }

@@ -150,11 +150,18 @@ impl Destination {
         content: Option<(FileHash, u64)>,
         stamp: Option<(u64, FileTime)>,
     ) {
-        let Some(Guard { index: Some(index), id, scope, .. }) = &self.guard else { return };
+        let Some(Guard { index: Some(_), id, scope, .. }) = &self.guard else { return };
         // A file that the job was given stays a part of the project.
         let is_unasked = *scope == Scope::Plain && self.given(here).is_empty();
         let job = id.clone();
-        index.set_common(here, Common { content, stamp, job, is_outdated: false, is_unasked });
+        self.record(here, Common { content, stamp, job, is_outdated: false, is_unasked });
+    }
+
+    pub(super) fn record(&self, here: &[u8], common: Common) {
+        if let Some(Guard { index: Some(index), job, .. }) = &self.guard {
+            index.set_common(here, common);
+            self.marker.mark(&self.top, index, job);
+        }
     }
 
     /// Prepares a path for an entry that may get it.

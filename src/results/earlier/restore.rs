@@ -16,13 +16,14 @@ use crate::model::time::WallTime;
 use crate::results::coverage::{Gap, IndexMark};
 use crate::results::index::IndexedJob;
 use crate::results::indexes::{index_of, index_with, time_of_birth};
+use crate::results::marks::marks_of_lost_indexes;
 use crate::results::wanted::has_results;
 use crate::{clock, spawn};
 
 impl Search<'_> {
     /// Asks the nodes of the latest jobs, and returns what stays unlisted then. The views of the
     /// `older` jobs lack their directories, and the daemon may not know a job at all, so the
-    /// records of the submissions tell about those jobs.
+    /// records of the submissions and the marks of the project tell about those jobs.
     pub(super) async fn restore(&self, latest: &[JobView], older: &[JobView]) -> Option<Gap> {
         let find = Box::pin(self.records_or_views(older));
         let what = || "looking for the earlier jobs of this project".into();
@@ -31,11 +32,13 @@ impl Search<'_> {
             records.remove(&job.id);
         }
 
+        let mut marks = marks_of_lost_indexes(&self.root, &self.index);
         let mut unlisted = Vec::new();
         let uncovered =
             latest.iter().chain(&shown).filter_map(|job| Some((job, self.uncovered(job)?)));
         for (position, (job, indexed)) in Vec::from_iter(uncovered).into_iter().enumerate() {
             records.remove(&job.id);
+            marks.retain(|mark| mark.job.as_ref() != Some(&job.id));
             if position >= JOBS_MAX || !self.restore_arrived(job, &indexed).await {
                 let submitted = submission_if_run(job);
                 unlisted.extend(out_paths(&indexed).map(|path| (submitted, ByteBuf::from(path))));
@@ -44,6 +47,7 @@ impl Search<'_> {
         if let Some(first) = self.first_uncovered(records.values().collect()) {
             unlisted.push((Some(first.at), ByteBuf::new()));
         }
+        unlisted.extend(marks.iter().map(|mark| (Some(mark.from), ByteBuf::new())));
 
         let from = unlisted.iter().filter_map(|(submitted, _)| *submitted).min()?;
         let paths = unlisted.into_iter().map(|(_, path)| path).collect();
