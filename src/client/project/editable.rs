@@ -19,7 +19,6 @@ use crate::client::Error;
 use crate::content::PrivateFolders;
 use crate::content::edits::version_of;
 use crate::content::ranks::is_of_other_rank;
-use crate::fs::lexical::path_in;
 use crate::model::edits::{PAGE, ProjectState, Skipped, Version};
 use crate::model::files::{Entry, Kind, Manifest, ancestors, is_in_or_at, split};
 use crate::model::outside::name_in_place;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rustix::fs::Stat;
 
-use super::{Destination, Guard, content_of};
+use super::{Destination, content_of};
 use crate::content::{FetchError, Listing};
 use crate::fs::stamp::{Stamp, is_folder};
 use crate::model::files::{Entry, split};

@@ -1,7 +1,10 @@
 //! `--auto` sends the results that git ignores, or names them, also after their index was deleted.
 
+use rustix::fs::{XattrFlags, setxattr};
+
 use super::FORGET;
 use crate::support::desk::Desk;
+use crate::support::skipped;
 
 /// Removes the index and the records of the submissions.
 const FORGET_ALL: &str = "rm -r ${XDG_STATE_HOME:-~/.local/state}/gpuvine-*";
@@ -116,9 +119,20 @@ async fn the_first_job_without_the_index_names_again_what_is_left_out() {
     desk.mesh.stop().await.unwrap();
 }
 
+/// A project whose file system can keep marks. If there is none, the test is reported as skipped.
+async fn desk_with_marks() -> Option<Desk> {
+    let desk = Desk::new(&IGNORED_RESULTS).await;
+    if setxattr(desk.mesh.root(), "user.test", b"", XattrFlags::empty()).is_ok() {
+        return Some(desk);
+    }
+    skipped("a test of marks: the temporary directory has no extended attributes");
+    desk.mesh.stop().await.unwrap();
+    None
+}
+
 #[deadline::test]
 async fn without_any_state_the_pulled_results_of_another_project_are_named() {
-    let desk = Desk::new(&IGNORED_RESULTS).await;
+    let Some(desk) = desk_with_marks().await else { return };
     let next = "gpuvine run -q --auto sh list.sh";
     desk.run(&format!("gpuvine run --out own touch own; {PULL_OTHER}")).await;
     assert_eq!(desk.run(next).await, "dist/model\n");
@@ -132,7 +146,7 @@ async fn without_any_state_the_pulled_results_of_another_project_are_named() {
 #[deadline::test]
 async fn without_any_state_the_results_of_a_job_that_the_daemon_does_not_know_are_named() {
     for first in ["run --out dist", "run", "submit -J a"] {
-        let desk = Desk::new(&IGNORED_RESULTS).await;
+        let Some(desk) = desk_with_marks().await else { return };
         let other_daemon = desk.mesh.nodes[0].dir.display();
         desk.run(&format!(
             "export GPUVINE_DIR={other_daemon}; gpuvine {first} sh write.sh
@@ -146,7 +160,7 @@ async fn without_any_state_the_results_of_a_job_that_the_daemon_does_not_know_ar
 
 #[deadline::test]
 async fn a_copy_or_a_new_name_of_a_project_casts_no_doubt_on_its_ignored_files() {
-    let desk = Desk::new(&IGNORED_RESULTS).await;
+    let Some(desk) = desk_with_marks().await else { return };
     desk.run(&format!("gpuvine run --out own touch own; {PULL_OTHER}; date > dist/mine")).await;
     let changes = [
         "cp -a . ../copy; cd ../copy",
