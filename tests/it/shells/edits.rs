@@ -7,7 +7,6 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use gpuvine::api::JobStatus;
 use serde_json::{Value, json};
 
 use crate::commands::hints::ODD_NAMES;
