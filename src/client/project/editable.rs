@@ -147,10 +147,12 @@ impl Editable {
         });
 
         found.exclude(&found.unasked(&root, |path| common.contains_key(Bytes::new(path))));
-        let mut held_back = memory.ignored.hold_back(source, &mut found, common)?;
+        let mut held_back = memory.ignored.hold_back_new(source, &mut found, common)?;
         held_back.extend(memory.hold_back_large(source, &mut found));
         let private_folders = std::mem::take(&mut found.private_folders);
-        let manifest = memory.hashes.manifest(&root, found)?.into();
+        let mut manifest = memory.hashes.manifest(&root, found)?;
+        held_back.extend(memory.ignored.hold_back_edits(source, &mut manifest, common));
+        let manifest = manifest.into();
         Ok(Self { root, manifest, results, private_folders, folders, left_out, held_back })
     }
 

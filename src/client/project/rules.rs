@@ -200,6 +200,21 @@ impl Tracked {
     }
 }
 
+/// The rules of the files `.gpuvineignore` above a path of the project.
+pub(super) fn own_rules_above(root: &Path, path: &Path) -> Rc<Rules> {
+    let above: Vec<&Path> = path.ancestors().skip(1).collect();
+    let mut rules = Rules::of_data(root);
+    for folder in above.into_iter().rev().map(|folder| root.join(folder)) {
+        rules = Rules::in_folder(&rules, &folder, folder.join(OWN).exists(), false);
+    }
+    rules
+}
+
+/// Whether a line with `!` in a `.gpuvineignore` names this path of the project.
+pub(super) fn is_brought_back(root: &Path, path: &Path, is_folder: bool) -> bool {
+    own_rules_above(root, path).ignores(OWN_RULES, &root.join(path), is_folder) == Some(false)
+}
+
 /// Git's files with rules that are in no folder of a project, in the order in which they apply.
 pub(super) fn outer_rule_files(root: &Path) -> impl DoubleEndedIterator<Item = PathBuf> {
     let exclude = GitFolders::of(root).map(|folders| folders.exclude());

@@ -1,8 +1,8 @@
-//! Decides which new files a job does not get because a rule has ignored them before.
+//! Decides which new files and edits a job does not get because a rule has ignored them before.
 
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_bytes::{ByteBuf, Bytes};
 
@@ -12,12 +12,13 @@ use crate::client::history::Submission;
 use crate::client::project::copies::originals_of;
 use crate::client::project::once_ignored::OnceIgnored;
 use crate::client::project::outgoing::{Asked, Private, may_leave};
-use crate::client::project::rules::Tracked;
+use crate::client::project::rules::{Tracked, is_brought_back};
 use crate::client::project::scan::{Scan, What};
 use crate::client::project::seen_rules::SeenRules;
 use crate::clock;
+use crate::content::edits::version_of;
 use crate::model::edits::{Skipped, Version};
-use crate::model::files::ancestors;
+use crate::model::files::{Entry, Kind, Manifest, ancestors};
 use crate::model::time::WallTime;
 
 /// What this machine knows about the earlier rules of the project of one job. All methods block.
@@ -44,9 +45,9 @@ impl IgnoredBefore {
         self.included = Submission::read(&self.job).unwrap_or_default().included;
     }
 
-    /// Removes from a scan what was ignored before, unless the job has it or the user names it.
+    /// Removes from a scan the new paths that were ignored before, unless the user names them.
     /// Returns those paths.
-    pub(super) fn hold_back(
+    pub(super) fn hold_back_new(
         &self,
         source: &Source,
         scan: &mut Scan,
@@ -60,7 +61,7 @@ impl IgnoredBefore {
             let ignored = new.filter(|path| {
                 let is_folder = *path != found.path || found.what == What::Folder;
                 let was_ignored = self.was_ignored(&source.root, path_of(path), is_folder)
-                    || self.is_in_ignored_folder(source, &tracked, path);
+                    || self.is_covered(source, &tracked, path, ancestors(path).skip(1));
                 let asked = if source.includes(path) { Asked::ByUser } else { Asked::WithProject };
                 was_ignored && !may_leave(Private::OnceIgnoredFile, asked)
             });
@@ -74,26 +75,57 @@ impl IgnoredBefore {
         Ok(held)
     }
 
-    /// Whether a rule has ignored this path, or a file of which it is a copy.
-    fn was_ignored(&self, root: &Path, path: &Path, is_folder: bool) -> bool {
-        let has_matched = |path: &Path| {
-            self.paths.contains(path)
-                || self.rules.last_match(&root.join(path), is_folder).is_some()
-        };
-        has_matched(path) || !is_folder && originals_of(path).iter().any(|it| has_matched(it))
+    /// Removes from a manifest the edited files of the job that were ignored before, because a
+    /// secret may have been added to them meanwhile. Returns those paths.
+    pub(super) fn hold_back_edits(
+        &self,
+        source: &Source,
+        manifest: &mut Manifest,
+        common: &BTreeMap<ByteBuf, Version>,
+    ) -> Vec<(Vec<u8>, Skipped)> {
+        let tracked = Tracked::of(&source.root);
+        let held = manifest.entries.extract_if(.., |Entry { path, kind, .. }| {
+            let is_edited = *kind != Kind::Folder
+                && common.get(path).is_some_and(|version| *version != version_of(kind));
+            let path = path.as_slice();
+            let unnamed = ancestors(path)
+                .take_while(|above| !is_brought_back(&source.root, path_of(above), *above != path));
+            // The first of the two searches reads no file.
+            is_edited
+                && self.is_covered(source, &tracked, path, ancestors(path))
+                && self.is_covered(source, &tracked, path, unnamed)
+        });
+        held.map(|entry| (entry.path.into_vec(), Skipped::WasIgnored)).collect()
     }
 
-    /// Whether a rule has ignored a folder above a path, and neither the user nor git has named the
-    /// path or one of its folders since then.
-    fn is_in_ignored_folder(&self, source: &Source, tracked: &Tracked, path: &[u8]) -> bool {
-        let folders = ancestors(path).skip(1).map(|folder| source.root.join(path_of(folder)));
-        let ignored = folders.filter_map(|folder| self.rules.last_match(&folder, true)).max();
-        let is_named = |above: &[u8]| {
-            source.includes(above) || self.included.get(Bytes::new(above)).copied() > ignored
-        };
-        ignored.is_some()
-            && !ancestors(path).any(is_named)
+    /// Whether a rule has ignored this path, or a file of which it is a copy.
+    fn was_ignored(&self, root: &Path, path: &Path, is_folder: bool) -> bool {
+        let originals = if is_folder { Vec::new() } else { originals_of(path) };
+        originals.iter().map(PathBuf::as_path).chain([path]).any(|path| {
+            self.paths.contains(path)
+                || self.rules.last_match(&root.join(path), is_folder).is_some()
+        })
+    }
+
+    /// Whether a rule has matched one of these ancestors of a path, git does not track the path,
+    /// and the user has named neither the path nor one of its folders since then.
+    fn is_covered<'a>(
+        &self,
+        source: &Source,
+        tracked: &Tracked,
+        path: &[u8],
+        above: impl Iterator<Item = &'a [u8]>,
+    ) -> bool {
+        let matches = above.filter_map(|above| {
+            self.rules.last_match(&source.root.join(path_of(above)), above != path)
+        });
+        let Some(ignored) = matches.max() else { return false };
+        !ancestors(path).any(|above| source.includes(above) || self.was_included(above, ignored))
             && !tracked.has(&source.root.join(path_of(path)))
+    }
+
+    fn was_included(&self, path: &[u8], after: WallTime) -> bool {
+        self.included.get(Bytes::new(path)).is_some_and(|included| *included > after)
     }
 
     fn remember_included(&self, source: &Source) {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::{Earlier, Folder, Found, Role, Scan, Search, What};
 use crate::client::Error;
-use crate::client::project::rules::{OWN, Rules};
+use crate::client::project::rules::own_rules_above;
 use crate::content::checkpoint::LENT_FILE_MIN;
 use crate::model::files::{ancestors, split};
 use crate::results::indexes::index_of;
@@ -132,16 +132,6 @@ fn search_included(
         search.add_files()?;
     }
     search.finish()
-}
-
-/// The rules of the files `.gpuvineignore` above a folder of the project.
-pub(super) fn own_rules_above(root: &Path, folder: &Path) -> std::rc::Rc<Rules> {
-    let above: Vec<&Path> = folder.ancestors().skip(1).collect();
-    let mut rules = Rules::of_data(root);
-    for folder in above.into_iter().rev().map(|folder| root.join(folder)) {
-        rules = Rules::in_folder(&rules, &folder, folder.join(OWN).exists(), false);
-    }
-    rules
 }
 
 fn path_of(bytes: &[u8]) -> &Path {

@@ -6,9 +6,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::rc::Rc;
 
-use super::additions::own_rules_above;
 use super::{Earlier, Found, Scan, What};
-use crate::client::project::rules::{Decision, OWN, Rules};
+use crate::client::project::rules::{Decision, OWN, Rules, own_rules_above};
 use crate::client::project::sweeps::is_of_sweep;
 use crate::fs::lexical::path_in;
 use crate::fs::stamp::Stamp;

@@ -161,6 +161,28 @@ async fn a_folder_that_was_included_gets_new_files_until_a_rule_ignores_it_again
 }
 
 #[deadline::test]
+async fn the_edit_of_a_file_that_a_rule_has_ignored_for_a_while_is_sent_only_by_name() {
+    let edited = ["local.cfg", "notes/edited", "settings/named"];
+    let mut desk = Desk::new(&edited.map(|path| (path, "1"))).await;
+    desk.write("notes/unchanged", "1");
+    desk.start(&[]).await;
+    desk.write(".gitignore", "*.cfg\nnotes/\nsettings/");
+    assert_eq!(desk.sync(&[]).await, json!([1, 0, []]));
+    edited.iter().for_each(|path| desk.write(path, "2"));
+    desk.delete(".gitignore");
+    let held = edited.map(|path| [path, "was_ignored"]);
+    assert_eq!(desk.sync(&[]).await, json!([0, 1, held]));
+    assert_eq!(desk.exec("cat local.cfg notes/* settings/*").await, "1111");
+
+    desk.write(".gpuvineignore", "!settings/");
+    assert_eq!(desk.sync(&["--include", "local.cfg"]).await, json!([3, 0, [held[1]]]));
+    desk.write("local.cfg", "3");
+    assert_eq!(desk.sync(&[]).await, json!([1, 0, [held[1]]]));
+    assert_eq!(desk.exec("cat local.cfg notes/* settings/*").await, "3112");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 async fn an_ignored_folder_that_one_job_gets_is_not_sent_to_another() {
     let mut desk = Desk::new(&[("read.sh", "cat data/rows.csv")]).await;
     desk.start(&[]).await;
