@@ -8,7 +8,7 @@ use std::sync::Once;
 use rustix::fs::{XattrFlags, fsetxattr, getxattr, setxattr};
 use serde::{Deserialize, Serialize};
 
-use super::index::{IndexedJob, ResultIndex};
+use super::index::ResultIndex;
 use crate::model::cbor;
 use crate::model::time::WallTime;
 use crate::{best_effort, clock};
@@ -17,7 +17,7 @@ use crate::{best_effort, clock};
 /// first, so a daemon that knows this job also knows the later ones.
 const FIRST_JOB: &str = "user.gpuvine.first-job";
 
-/// The mark of the first other job, such as one of another project whose files were pulled.
+/// The mark of the first pulled job that the index has lacked, such as one of another project.
 const FIRST_PULL: &str = "user.gpuvine.first-pull";
 
 /// Results have arrived in a folder.
@@ -43,15 +43,15 @@ impl Marker {
         Self { began: clock::file_time(), once: Once::new() }
     }
 
-    /// Notes that `index` lists a result of a job in the folder `root`. Blocks.
-    pub(crate) fn mark(&self, root: &OwnedFd, index: &ResultIndex, job: &IndexedJob) {
+    /// Notes that `index` lists a result in the folder `root`. `job` is `None` if the result's job
+    /// may belong to another project. Blocks.
+    pub(crate) fn mark(&self, root: &OwnedFd, index: &ResultIndex, job: Option<&str>) {
         if index.is_of_shared_paths() {
             return;
         }
         self.once.call_once(|| {
-            let is_own = job.submitted != WallTime::default();
-            let (name, job) =
-                if is_own { (FIRST_JOB, Some(job.id.clone())) } else { (FIRST_PULL, None) };
+            let name = if job.is_some() { FIRST_JOB } else { FIRST_PULL };
+            let job = job.map(str::to_owned);
             let mark = Mark { index_since: index.since(), from: self.began, job };
             // This fails if the folder has that mark, or if its file system has no such attributes.
             let _ = fsetxattr(root, name, &cbor::encode(&mark), XattrFlags::CREATE);

@@ -158,10 +158,10 @@ impl Destination {
     }
 
     pub(super) fn record(&self, here: &[u8], common: Common) {
-        if let Some(Guard { index: Some(index), job, .. }) = &self.guard {
-            index.set_common(here, common);
-            self.marker.mark(&self.top, index, job);
-        }
+        let Some(Guard { index: Some(index), job, is_pulled, .. }) = &self.guard else { return };
+        index.set_common(here, common);
+        let is_of_project = !is_pulled || job.submitted.0 > 0;
+        self.marker.mark(&self.top, index, is_of_project.then_some(&job.id));
     }
 
     /// Prepares a path for an entry that may get it.
