@@ -110,6 +110,7 @@ const IMPORTS: [(&str, &[&str]); 25] = [
             "model",
             "results::index",
             "results::limits",
+            "results::marks",
             "results::rule",
             "results::scope",
             "runtime",
