@@ -126,7 +126,7 @@ impl Editable {
             let told = format!("{} has no files, so the job keeps its own", root.display());
             return Err(Error::usage(told));
         }
-        memory.ignored.update(&root, &found);
+        memory.ignored.update(&root, path_of(&state.root), &found);
         let results = Earlier::new(&state.results, path_of(&state.start), true, None);
         let mut folders = BTreeSet::from([root.clone()]);
         let mut left_out: BTreeSet<_> = found.left_out.iter().map(|it| it.at.clone()).collect();

@@ -29,11 +29,7 @@ pub(super) struct OnceIgnored {
 impl OnceIgnored {
     /// Adds the stored paths and those that a scan has left out, and stores the new ones. Blocks.
     pub(super) fn update(&mut self, root: &Path, left_out: &[LeftOut]) {
-        let file = folder().join(hash(root.as_os_str().as_bytes()).to_string());
-        let stored = fs::read(&file).unwrap_or_default();
-        let stored = stored.split(|byte| *byte == 0).filter(|path| !path.is_empty());
-        self.paths.extend(stored.map(<[u8]>::to_vec));
-
+        self.add_stored(root);
         let ignored = left_out.iter().filter(|entry| entry.is_by_rule());
         let mut new = Vec::new();
         for path in ignored.filter_map(|entry| entry.at.strip_prefix(root).ok()) {
@@ -46,6 +42,7 @@ impl OnceIgnored {
             return;
         }
 
+        let file = file_of(root);
         let written = if self.paths.len() > left_out.len() + FORMER_MAX {
             self.paths.retain(|path| root.join(OsStr::from_bytes(path)).symlink_metadata().is_ok());
             let shorter = file.with_extension(std::process::id().to_string());
@@ -56,6 +53,13 @@ impl OnceIgnored {
         best_effort::log("list ignored files in", &file, written);
     }
 
+    /// Adds the paths that are listed for the project in a directory. Blocks.
+    pub(super) fn add_stored(&mut self, root: &Path) {
+        let stored = fs::read(file_of(root)).unwrap_or_default();
+        let stored = stored.split(|byte| *byte == 0).filter(|path| !path.is_empty());
+        self.paths.extend(stored.map(<[u8]>::to_vec));
+    }
+
     pub(super) fn contains(&self, path: &Path) -> bool {
         self.paths.contains(path.as_os_str().as_bytes())
     }
@@ -63,6 +67,10 @@ impl OnceIgnored {
 
 fn folder() -> PathBuf {
     StateFolder::Ignored.path()
+}
+
+fn file_of(root: &Path) -> PathBuf {
+    folder().join(hash(root.as_os_str().as_bytes()).to_string())
 }
 
 fn append<'a>(file: &Path, paths: impl Iterator<Item = &'a Vec<u8>>) -> io::Result<()> {

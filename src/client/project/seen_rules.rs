@@ -35,8 +35,8 @@ pub(super) type RuleFiles = Vec<(OsString, String)>;
 /// The rules that a project has had since the submission of a job.
 pub(super) struct SeenRules {
     submitted: WallTime,
-    /// By the paths of their files.
-    versions: BTreeMap<PathBuf, Version>,
+    /// By the names of their files.
+    versions: BTreeMap<OsString, Version>,
 }
 
 struct Version {
@@ -68,12 +68,15 @@ impl SeenRules {
         seen
     }
 
-    /// Adds the present rules, and those that other commands have seen. Blocks.
-    pub(super) fn update(&mut self, root: &Path, inner: &[PathBuf]) {
-        // The folder may be read-only, so the present rules are not read back from there.
+    /// Stores and adds the present rules. Blocks.
+    pub(super) fn add_present(&mut self, root: &Path, inner: &[PathBuf]) {
         self.add(root, &remember_rules(root, inner), clock::file_time());
-        for (last_seen, path) in stored_versions(root) {
-            if let Some(known) = self.versions.get_mut(&path) {
+    }
+
+    /// Adds the rules that other commands have seen in the directory `seen_in`. Blocks.
+    pub(super) fn add_stored(&mut self, root: &Path, seen_in: &Path) {
+        for (last_seen, path) in stored_versions(seen_in) {
+            if let Some(known) = path.file_name().and_then(|name| self.versions.get_mut(name)) {
                 known.last_seen = known.last_seen.max(last_seen);
             } else if last_seen >= self.submitted
                 && let Some(files) = read_version(&path)
@@ -90,7 +93,7 @@ impl SeenRules {
     }
 
     fn add(&mut self, root: &Path, files: &RuleFiles, seen: WallTime) {
-        let version = self.versions.entry(path_of(root, files));
+        let version = self.versions.entry(name_of(files));
         version.or_insert_with(|| Version::parse(root, files, seen)).last_seen = seen;
     }
 }
@@ -115,8 +118,8 @@ impl Version {
 fn store(root: &Path, files: &RuleFiles) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(folder_of(root))?;
     // Another process may read the file meanwhile. The file keeps its bytes, so it stays whole.
-    let mut file =
-        File::options().write(true).create(true).truncate(false).open(path_of(root, files))?;
+    let path = folder_of(root).join(name_of(files));
+    let mut file = File::options().write(true).create(true).truncate(false).open(path)?;
     file.write_all(&cbor::encode(files))?;
     file.set_modified(UNIX_EPOCH + Duration::from_millis(clock::file_time().0))?;
 
@@ -146,6 +149,6 @@ fn folder_of(root: &Path) -> PathBuf {
     StateFolder::Ignored.path().join(format!("{}.rules", hash(root.as_os_str().as_bytes())))
 }
 
-fn path_of(root: &Path, files: &RuleFiles) -> PathBuf {
-    folder_of(root).join(hash(&cbor::encode(files)).to_string())
+fn name_of(files: &RuleFiles) -> OsString {
+    hash(&cbor::encode(files)).to_string().into()
 }

@@ -38,10 +38,16 @@ impl IgnoredBefore {
         Self { job, paths: OnceIgnored::default(), rules, included: BTreeMap::new() }
     }
 
-    /// Stores what a scan has found, and reads what other commands have stored.
-    pub(super) fn update(&mut self, root: &Path, scan: &Scan) {
+    /// Stores what a scan has found, and reads what other commands have stored. The job was
+    /// submitted in `original`, of which this project may be a copy.
+    pub(super) fn update(&mut self, root: &Path, original: &Path, scan: &Scan) {
         self.paths.update(root, &scan.left_out);
-        self.rules.update(root, &scan.rule_files);
+        self.rules.add_present(root, &scan.rule_files);
+        self.rules.add_stored(root, root);
+        if original != root {
+            self.paths.add_stored(original);
+            self.rules.add_stored(root, original);
+        }
         self.included = Submission::read(&self.job).unwrap_or_default().included;
     }
 

@@ -144,6 +144,28 @@ async fn a_rule_that_only_another_submission_has_seen_covers_the_new_files_of_a_
 }
 
 #[deadline::test]
+async fn what_was_ignored_before_a_project_was_renamed_is_sent_only_by_name() {
+    let files = [(".gitignore", "old.key"), ("old.key", "1"), ("notes/public", "1")];
+    let mut desk = Desk::new(&files).await;
+    desk.submit(&[], "true").await;
+    desk.delete("old.key");
+    desk.delete(".gitignore");
+    desk.start(&[]).await;
+    desk.write(".gitignore", "notes/");
+    assert_eq!(desk.sync(&[]).await, json!([1, 0, []]));
+
+    let renamed = desk.root.with_file_name("renamed");
+    std::fs::rename(&desk.root, &renamed).unwrap();
+    desk.root = renamed;
+    let private = ["notes/private", "old.key"];
+    private.iter().for_each(|path| desk.write(path, "2"));
+    desk.delete(".gitignore");
+    let held = private.map(|path| [path, "was_ignored"]);
+    assert_eq!(desk.sync(&["--project", "."]).await, json!([0, 1, held]));
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 async fn a_folder_that_was_included_gets_new_files_until_a_rule_ignores_it_again() {
     let mut desk = Desk::new(&[(".gitignore", "notes/"), ("notes/first", "1")]).await;
     desk.start(&[]).await;
