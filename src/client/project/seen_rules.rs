@@ -53,7 +53,7 @@ pub(super) fn remember_rules(root: &Path, inner: &[PathBuf]) -> RuleFiles {
 
     let inner = inner.into_iter().map(|file| (file.into(), root.join(file)));
     let outer = outer_rule_files(root).map(|file| (GIT.into(), file));
-    let read = |(path, file): (OsString, PathBuf)| Some((path, ignore_file::text_of(&file).ok()?));
+    let read = |(path, file): (OsString, PathBuf)| Some((path, rules_in(&file)?));
     let files: RuleFiles = inner.chain(outer).filter_map(read).collect();
     if !files.is_empty() {
         best_effort::log("store the ignore rules in", &folder_of(root), store(root, &files));
@@ -113,6 +113,11 @@ impl Version {
         let mut matches = above.map(|rules| rules.matched(path, is_folder));
         matches.find(|found| !found.is_none()).is_some_and(|found| found.is_ignore())
     }
+}
+
+/// `None` if there is no such file. As in a scan, a file that cannot be read matches everything.
+fn rules_in(file: &Path) -> Option<String> {
+    ignore_file::text_of(file).ok().or_else(|| file.is_file().then(|| "*".into()))
 }
 
 fn store(root: &Path, files: &RuleFiles) -> io::Result<()> {

@@ -108,15 +108,18 @@ async fn each_rule_of_the_submission_covers_later_files_that_git_does_not_track(
 
 #[deadline::test]
 async fn a_folder_of_the_job_gets_no_new_files_after_a_rule_has_ignored_it_for_a_while() {
-    let mut desk = Desk::new(&[("notes/public", "1")]).await;
-    desk.start(&[]).await;
-    desk.write(".gitignore", "notes/");
-    assert_eq!(desk.sync(&[]).await, json!([1, 0, []]));
-    desk.write("notes/private", "2");
-    desk.write(".gitignore", "");
-    assert_eq!(desk.sync(&[]).await, json!([1, 0, [["notes/private", "was_ignored"]]]));
-    assert_eq!(desk.exec("cat notes/*").await, "1");
-    desk.mesh.stop().await.unwrap();
+    // The second file cannot be decoded, and so ignores everything.
+    for rules in ["notes/", "notes/\0\u{1}"] {
+        let mut desk = Desk::new(&[("notes/public", "1")]).await;
+        desk.start(&[]).await;
+        desk.write(".gitignore", rules);
+        desk.sync(&[]).await;
+        desk.write("notes/private", "2");
+        desk.delete(".gitignore");
+        assert_eq!(desk.sync(&[]).await[2], json!([["notes/private", "was_ignored"]]));
+        assert_eq!(desk.exec("cat notes/*").await, "1");
+        desk.mesh.stop().await.unwrap();
+    }
 }
 
 #[deadline::test]
