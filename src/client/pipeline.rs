@@ -2,6 +2,7 @@
 //! node for the paths that it shares.
 
 pub(crate) mod arrival;
+mod fitting;
 mod kept;
 mod paths;
 pub(crate) mod registry;
@@ -12,19 +13,20 @@ use std::collections::BTreeSet;
 use std::fs::File;
 
 use self::arrival::Homecoming;
+use self::fitting::fitting_nodes;
 pub(super) use self::paths::named;
 use self::registry::{Record, Registry};
 use self::stages::Stages;
 use super::Error;
-use super::progress::{Notice, Progress, when_ready};
+use super::progress::{Notice, Progress};
 use super::project::Project;
 use super::project::upload::Upload;
 use super::start_files::{Others, Wish};
-use crate::api::client::{Client, FOUND_WITHIN};
+use crate::api::client::Client;
 use crate::api::{
     ExpectedEnd, JobView, NodeStatus, NodeView, Results, Submit, SubmitAfter, messages,
 };
-use crate::clock::{self, Wait};
+use crate::clock;
 use crate::model::files::Manifest;
 use crate::model::id::JobId;
 use crate::model::order::Order as _;
@@ -425,36 +427,6 @@ fn tell_removed(
         progress.message(&format!("the job starts without the results of job {jobs}: {why}"));
     }
     Ok(())
-}
-
-/// The ids of the nodes that could run a job and keep its shared paths, the best first.
-async fn fitting_nodes(submit: &Submit, upload: Upload<'_>) -> Result<Vec<String>, Error> {
-    let Upload { client, progress, quiet, .. } = upload;
-    let mut question = submit.clone();
-    question.details.pipeline = Some(Box::default());
-    question.details.requirements.add_shared_path();
-    let until = clock::now() + FOUND_WITHIN;
-    let mut wait = Wait::short("a node for shared paths");
-    loop {
-        let explain = async || client.explain(&question).await;
-        let explained = when_ready(Notice::new(progress, quiet), explain).await?;
-        let nodes = explained.command_line.details.pipeline.unwrap_or_default().nodes;
-        if !nodes.is_empty() || clock::now() >= until || !may_get_node(client).await? {
-            return Ok(nodes);
-        }
-        wait.pause().await;
-    }
-}
-
-/// Whether a node may serve in a moment. This machine may not have heard yet that a node is back.
-async fn may_get_node(client: &Client) -> Result<bool, Error> {
-    Ok(client.waits_for_nodes().await?
-        || client.nodes().await?.iter().any(is_server_out_of_service))
-}
-
-fn is_server_out_of_service(node: &NodeView) -> bool {
-    node.always_on != Some(false)
-        && matches!(node.state, NodeStatus::Down | NodeStatus::Draining | NodeStatus::Left)
 }
 
 fn expelled(shared: &SharedPath) -> String {
