@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::{env, fs};
+use std::{env, fs, io};
 
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
@@ -21,6 +21,8 @@ pub(crate) enum StateFolder {
     History,
     /// The paths that git has ignored at an earlier submission.
     Ignored,
+    /// The folders into which the jobs of other projects were pulled.
+    Pulls,
     /// What has arrived of the results of each project.
     Results,
     /// The paths that the jobs of each project share.
@@ -36,6 +38,7 @@ impl StateFolder {
             Self::Forwards => "gpuvine-forwards",
             Self::History => "gpuvine-history",
             Self::Ignored => "gpuvine-ignored",
+            Self::Pulls => "gpuvine-pulls",
             Self::Results => "gpuvine-results",
             Self::SharedPaths => "gpuvine-shared",
             Self::Unanswered => "gpuvine-unanswered",
@@ -43,6 +46,11 @@ impl StateFolder {
         let home = user_folder("XDG_STATE_HOME", ".local/state");
         home.unwrap_or_else(|| "/.local/state".into()).join(name)
     }
+}
+
+/// Creates a folder and those above it, as far as they are missing, for this user alone.
+pub(crate) fn create_private_folder(folder: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)
 }
 
 /// One of the user's base directories: the value of its variable, or else its usual place in the
@@ -73,7 +81,7 @@ fn is_read_only(folder: &Path) -> bool {
 fn own_temporary_folder() -> Option<PathBuf> {
     let user = geteuid().as_raw();
     let folder = env::temp_dir().join(format!("gpuvine-cache-{user}"));
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder).ok()?;
+    create_private_folder(&folder).ok()?;
 
     let found = folder.symlink_metadata().ok()?;
     (found.is_dir() && found.uid() == user && found.mode() & 0o077 == 0).then_some(folder)

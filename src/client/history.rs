@@ -8,19 +8,20 @@ pub(crate) mod code;
 pub(crate) mod elements;
 pub(crate) mod graph;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::folders::{StateFolder, or_temporary};
+use super::folders::{StateFolder, create_private_folder, or_temporary};
 use super::progress::Progress;
+use super::project::rule_log::VersionId;
 use crate::api::{JobView, SubmitAfter};
 use crate::best_effort;
 use crate::clock;
@@ -40,6 +41,10 @@ const KEPT_FOR: Duration = Duration::from_hours(90 * 24);
 
 /// The shortest time between two searches for old submissions.
 const PRUNED_EVERY: Duration = Duration::from_hours(1);
+
+/// The absolute paths that `sync --include` has named, each with the versions of the ignore rules
+/// that had vanished by then.
+pub(crate) type Overrides = BTreeMap<ByteBuf, BTreeSet<VersionId>>;
 
 /// How one job was submitted.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -81,8 +86,11 @@ pub(crate) struct Submission {
     pub(crate) code: code::Fingerprint,
     /// The path and the text of each file with ignore rules, for `gpuvine sync`.
     pub(crate) rule_files: Vec<(OsString, String)>,
-    /// When `sync --include` has last named each path.
-    pub(crate) included: BTreeMap<ByteBuf, WallTime>,
+    /// The latest stored version of the project's ignore rules when the submission began.
+    pub(crate) rules_before: Option<VersionId>,
+    pub(crate) overrides: Overrides,
+    /// Set for a job that cannot be repeated, such as a shell. Only `sync` reads that record.
+    pub(crate) is_only_for_sync: bool,
     /// The id of the job that this one repeats.
     pub(crate) repeats: Option<String>,
     /// Set if the job repeats only some elements of an array.
@@ -109,6 +117,10 @@ impl Submission {
         let directory = std::env::current_dir().ok()?.into();
         let version = Some(env!("CARGO_PKG_VERSION").into());
         Some(Self { directory, at: clock::file_time(), version, ..Self::default() })
+    }
+
+    pub(crate) fn only_for_sync() -> Self {
+        Self { is_only_for_sync: true, ..Self::here().unwrap_or_default() }
     }
 
     /// Notes the present values of the variables that these values of `-e` copy.
@@ -145,6 +157,11 @@ impl Submission {
         Self::read_in(&folder(), job)
     }
 
+    /// Reads the record of any job. It is empty if this machine has none.
+    pub(crate) fn for_sync(job: &str) -> Self {
+        Self::read_any(&folder(), job).unwrap_or_else(Self::only_for_sync)
+    }
+
     /// All submissions, by the ids of their jobs. Blocks.
     pub(crate) fn all() -> BTreeMap<String, Self> {
         let folder = folder();
@@ -158,6 +175,10 @@ impl Submission {
     }
 
     fn read_in(folder: &Path, job: &str) -> Option<Self> {
+        Self::read_any(folder, job).filter(|record| !record.is_only_for_sync)
+    }
+
+    fn read_any(folder: &Path, job: &str) -> Option<Self> {
         let mut file = File::open(path_of(folder, job).ok()?).ok()?;
         if file.metadata().ok()?.uid() != rustix::process::geteuid().as_raw() {
             return None;
@@ -174,6 +195,7 @@ impl Submission {
         self.time_limit_secs = job.details.time_limit_secs.or(self.time_limit_secs);
         let written = self.write(&job.id);
         match (&written, &self.repeats) {
+            _ if self.is_only_for_sync => {}
             (Err(error), Some(old)) => progress.message(&format!(
                 "cannot note in {} that job {old} was repeated, so no jobs follow it: {error}",
                 folder().display()
@@ -193,19 +215,20 @@ impl Submission {
         drop(self.lock);
     }
 
-    /// Changes the submission of a job, if this machine has it. Blocks.
-    pub(crate) fn change(job: &str, change: impl FnOnce(&mut Self)) {
-        let (Some(mut submission), Ok(path)) = (Self::read(job), path_of(&folder(), job)) else {
-            return;
-        };
-        change(&mut submission);
+    /// Adds to the record of a job what `sync --include` has named. Blocks.
+    pub(crate) fn add_overrides(job: &str, overrides: Overrides) -> io::Result<()> {
+        let mut record = Self::for_sync(job);
+        record.overrides.extend(overrides);
+
+        create_private_folder(&folder())?;
+        let path = path_of(&folder(), job)?;
         let new = path.with_extension(format!("{:x}", rand::random::<u64>()));
-        let saved = submission.write_to(&new).and_then(|()| fs::rename(&new, &path));
-        best_effort::log("change", &path, saved);
+        record.write_to(&new)?;
+        fs::rename(new, path)
     }
 
     fn write(&self, job: &str) -> io::Result<()> {
-        create_folder()?;
+        create_private_folder(&folder())?;
         self.write_to(&path_of(&folder(), job)?)
     }
 
@@ -239,7 +262,8 @@ pub(crate) fn has_input() -> bool {
 /// `None` on a read-only file system, where no rerun is recorded.
 pub(crate) async fn lock() -> io::Result<Option<Arc<File>>> {
     let path = folder().join("lock");
-    match create_folder().and_then(|()| File::options().append(true).create(true).open(&path)) {
+    let open = |()| File::options().append(true).create(true).open(&path);
+    match create_private_folder(&folder()).and_then(open) {
         Ok(lock) => Ok(Some(Arc::new(super::locked(lock).await))),
         Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => Ok(None),
         Err(error) => Err(io::Error::other(format!("cannot write {}: {error}", path.display()))),
@@ -258,10 +282,6 @@ fn is_lasting_file(path: &Path) -> bool {
 
 fn folder() -> PathBuf {
     or_temporary(StateFolder::History.path())
-}
-
-fn create_folder() -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder())
 }
 
 /// The id comes from another node, so it is checked before it becomes a path.

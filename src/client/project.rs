@@ -16,6 +16,7 @@ pub(crate) mod outside;
 pub(super) mod packages;
 mod packs;
 pub(crate) mod revision;
+pub(super) mod rule_log;
 mod rules;
 mod scan;
 mod seen_rules;

@@ -274,8 +274,10 @@ impl Sender<'_> {
             Upload { startup: startup.as_ref(), ..upload }.send_all(&mut submit, scan).await?;
         let startup = startup.filter(Startup::is_used);
         self.note_code(submission.as_deref_mut(), &sent, command);
-        if let Some(submission) = &mut submission {
-            submission.rule_files.clone_from(&sent.rule_files);
+        if project.is_some() {
+            let record = submission.get_or_insert_with(|| Submission::only_for_sync().into());
+            record.rule_files.clone_from(&sent.rule_files);
+            record.rules_before = draft.rules_before;
         }
         if let Some((results, earlier)) = results.as_ref().zip(start.earlier()) {
             let chosen = project.map(|_| &sent.results);

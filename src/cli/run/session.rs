@@ -425,10 +425,11 @@ impl<'a> Session<'a> {
             self.tail = None;
         }
         if let Frame::Job(job) | Frame::Ended(job) = &frame {
-            self.seen.send_replace(Some(JobView::clone(job)));
+            // The task that sends edits reads this record as soon as it has seen the job.
             if let Some(submission) = self.submission.take() {
                 submission.save(job, self.printer);
             }
+            self.seen.send_replace(Some(JobView::clone(job)));
             if let Some(expected) = self.expected.take() {
                 expected.save(job, self.printer);
             }

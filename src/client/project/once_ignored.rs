@@ -6,15 +6,14 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use super::scan::LeftOut;
 use crate::best_effort;
-use crate::client::StateFolder;
+use crate::client::{StateFolder, create_private_folder};
 use crate::content::hash;
 
 /// If more paths than this are listed but not ignored at present, the deleted ones are forgotten.
@@ -80,6 +79,6 @@ fn append<'a>(file: &Path, paths: impl Iterator<Item = &'a Vec<u8>>) -> io::Resu
         bytes.push(0);
     }
 
-    DirBuilder::new().recursive(true).mode(0o700).create(folder())?;
+    create_private_folder(&folder())?;
     File::options().append(true).create(true).open(file)?.write_all(&bytes)
 }

@@ -17,7 +17,8 @@ use super::direct::Startup;
 use super::hashes::UNASKED_READ_MAX;
 use super::once_ignored::OnceIgnored;
 use super::outgoing::Secrecy;
-use super::seen_rules::{RuleFiles, remember_rules};
+use super::rule_log::{RuleFiles, RuleLog};
+use super::seen_rules::read_rules;
 use super::{Chosen, LINK_TO, LeftOut, Project, Scan, Sources, is_summary, list_project, unread};
 use crate::api::client::Client;
 use crate::api::{ApiError, Code, SubmitFiles, messages};
@@ -116,7 +117,8 @@ impl Upload<'_> {
                 None if self.start.infers_results() => list_project(&project.root, &places, None)?,
                 None => list_project(&project.root, &places, earlier)?,
             };
-            let rule_files = remember_rules(&project.root, &listed.rule_files);
+            let rule_files = read_rules(&project.root, &listed.rule_files);
+            RuleLog::of(&project.root).add(&rule_files);
             // `complete` forgets the ignored paths that the job gets, and finds others in them.
             let mut once_ignored = listed.left_out.clone();
             let additions = self.start.additions();

@@ -14,6 +14,7 @@ use crate::client::job::time_limit::TimeOption;
 use crate::client::job::{Job, JobOptions};
 use crate::client::pipeline::{self, OtherJobs};
 use crate::client::progress::telling;
+use crate::client::project::rule_log::{RuleLog, VersionId};
 use crate::client::project::{self, Project, Scan, data, hub, image, outside, packages};
 use crate::client::start_files::{Named, StartFiles};
 use crate::client::when;
@@ -40,6 +41,8 @@ pub(crate) struct Draft {
     /// The list of the project, and the version that the project's index had before it was made.
     pub(super) scan: Option<Scan>,
     pub(super) index_version: Option<(u64, usize)>,
+    /// See [`Submission::rules_before`].
+    pub(super) rules_before: Option<VersionId>,
     /// The list of packages, relative to the folder in which the command starts.
     pub(super) list: Option<PathBuf>,
     /// The place of the user's virtual environment in the project.
@@ -67,6 +70,8 @@ impl Sender<'_> {
         let mut named = Box::pin(self.read_options(&mut job, &mut task)).await?;
         named.infers_results = is_inferred;
 
+        let rules_before =
+            named.project.as_ref().and_then(|project| RuleLog::of(&project.root).latest());
         let mut recent = Recent::default();
         if let Some(Project { root, .. }) = &named.project {
             start_index(root);
@@ -128,6 +133,7 @@ impl Sender<'_> {
             others,
             scan,
             index_version,
+            rules_before,
             list,
             venv,
             brings_new_files,

@@ -1,25 +1,25 @@
 //! Decides which new files and edits a job does not get because a rule has ignored them before.
 
 use std::collections::BTreeMap;
-use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 
 use serde_bytes::{ByteBuf, Bytes};
 
 use super::{Source, path_of};
+use crate::best_effort;
 use crate::client::Error;
-use crate::client::history::Submission;
+use crate::client::history::{Overrides, Submission};
 use crate::client::project::copies::originals_of;
 use crate::client::project::once_ignored::OnceIgnored;
 use crate::client::project::outgoing::{Asked, Private, may_leave};
+use crate::client::project::rule_log::{RuleLog, VersionId};
 use crate::client::project::rules::{Tracked, is_brought_back};
 use crate::client::project::scan::{Scan, What};
 use crate::client::project::seen_rules::SeenRules;
-use crate::clock;
 use crate::content::edits::version_of;
 use crate::model::edits::{Skipped, Version};
 use crate::model::files::{Entry, Kind, Manifest, ancestors};
-use crate::model::time::WallTime;
 
 /// What this machine knows about the earlier rules of the project of one job. All methods block.
 pub(super) struct IgnoredBefore {
@@ -27,28 +27,34 @@ pub(super) struct IgnoredBefore {
     job: String,
     paths: OnceIgnored,
     rules: SeenRules,
-    /// See [`Submission::included`].
-    included: BTreeMap<ByteBuf, WallTime>,
+    overrides: Overrides,
+    /// The files that git has tracked at the last scan.
+    tracked: Tracked,
 }
 
 impl IgnoredBefore {
     pub(super) fn of(root: &Path, job: String) -> Self {
-        let Submission { rule_files, at, .. } = Submission::read(&job).unwrap_or_default();
-        let rules = SeenRules::of_job(root, &rule_files, at);
-        Self { job, paths: OnceIgnored::default(), rules, included: BTreeMap::new() }
+        let record = Submission::for_sync(&job);
+        Self {
+            job,
+            paths: OnceIgnored::default(),
+            rules: SeenRules::of_job(root, record.rule_files, record.rules_before),
+            overrides: record.overrides,
+            tracked: Tracked::of(root),
+        }
     }
 
     /// Stores what a scan has found, and reads what other commands have stored. The job was
     /// submitted in `original`, of which this project may be a copy.
     pub(super) fn update(&mut self, root: &Path, original: &Path, scan: &Scan) {
         self.paths.update(root, &scan.left_out);
-        self.rules.add_present(root, &scan.rule_files);
-        self.rules.add_stored(root, root);
+        self.rules.update(root, &scan.rule_files);
         if original != root {
             self.paths.add_stored(original);
-            self.rules.add_stored(root, original);
+            self.rules.add_stored(root, &RuleLog::of(original));
         }
-        self.included = Submission::read(&self.job).unwrap_or_default().included;
+        self.overrides = Submission::for_sync(&self.job).overrides;
+        self.tracked = Tracked::of(root);
     }
 
     /// Removes from a scan the new paths that were ignored before, unless the user names them.
@@ -59,7 +65,6 @@ impl IgnoredBefore {
         scan: &mut Scan,
         common: &BTreeMap<ByteBuf, Version>,
     ) -> Result<BTreeMap<Vec<u8>, Skipped>, Error> {
-        let tracked = Tracked::of(&source.root);
         let mut held = BTreeMap::new();
         scan.found.retain(|found| {
             let new =
@@ -67,7 +72,7 @@ impl IgnoredBefore {
             let ignored = new.filter(|path| {
                 let is_folder = *path != found.path || found.what == What::Folder;
                 let was_ignored = self.was_ignored(&source.root, path_of(path), is_folder)
-                    || self.is_covered(source, &tracked, path, ancestors(path).skip(1));
+                    || self.is_covered(source, path, ancestors(path).skip(1));
                 let asked = if source.includes(path) { Asked::ByUser } else { Asked::WithProject };
                 was_ignored && !may_leave(Private::OnceIgnoredFile, asked)
             });
@@ -89,7 +94,6 @@ impl IgnoredBefore {
         manifest: &mut Manifest,
         common: &BTreeMap<ByteBuf, Version>,
     ) -> Vec<(Vec<u8>, Skipped)> {
-        let tracked = Tracked::of(&source.root);
         let held = manifest.entries.extract_if(.., |Entry { path, kind, .. }| {
             let is_edited = *kind != Kind::Folder
                 && common.get(path).is_some_and(|version| *version != version_of(kind));
@@ -98,8 +102,8 @@ impl IgnoredBefore {
                 .take_while(|above| !is_brought_back(&source.root, path_of(above), *above != path));
             // The first of the two searches reads no file.
             is_edited
-                && self.is_covered(source, &tracked, path, ancestors(path))
-                && self.is_covered(source, &tracked, path, unnamed)
+                && self.is_covered(source, path, ancestors(path))
+                && self.is_covered(source, path, unnamed)
         });
         held.map(|entry| (entry.path.into_vec(), Skipped::WasIgnored)).collect()
     }
@@ -109,7 +113,7 @@ impl IgnoredBefore {
         let originals = if is_folder { Vec::new() } else { originals_of(path) };
         originals.iter().map(PathBuf::as_path).chain([path]).any(|path| {
             self.paths.contains(path)
-                || self.rules.last_match(&root.join(path), is_folder).is_some()
+                || !self.rules.ignoring(&root.join(path), is_folder).is_empty()
         })
     }
 
@@ -118,33 +122,41 @@ impl IgnoredBefore {
     fn is_covered<'a>(
         &self,
         source: &Source,
-        tracked: &Tracked,
         path: &[u8],
         above: impl Iterator<Item = &'a [u8]>,
     ) -> bool {
-        let matches = above.filter_map(|above| {
-            self.rules.last_match(&source.root.join(path_of(above)), above != path)
+        let mut ignoring = above.flat_map(|above| {
+            self.rules.ignoring(&source.root.join(path_of(above)), above != path)
         });
-        let Some(ignored) = matches.max() else { return false };
-        !ancestors(path).any(|above| source.includes(above) || self.was_included(above, ignored))
-            && !tracked.has(&source.root.join(path_of(path)))
+        ignoring.any(|version| !self.was_included(source, path, version))
+            && !ancestors(path).any(|above| source.includes(above))
+            && !self.tracked.has(&source.root.join(path_of(path)))
     }
 
-    fn was_included(&self, path: &[u8], after: WallTime) -> bool {
-        self.included.get(Bytes::new(path)).is_some_and(|included| *included > after)
+    /// Whether the user has named a path or one of its folders after this version had vanished.
+    fn was_included(&self, source: &Source, path: &[u8], version: VersionId) -> bool {
+        ancestors(path)
+            .filter_map(|above| self.overrides.get(&source.key_of(path_of(above))))
+            .any(|versions| versions.contains(&version))
     }
 
     fn remember_included(&self, source: &Source) {
-        if source.included.is_empty() {
-            return;
+        let named = source.included.iter().map(|path| source.key_of(path));
+        let mut new: Overrides = named.map(|key| (key, self.rules.vanished().collect())).collect();
+        new.retain(|key, versions| self.overrides.get(key) != Some(&*versions));
+        if !new.is_empty() {
+            let added = Submission::add_overrides(&self.job, new);
+            best_effort::log("note the included paths of", &source.root, added);
         }
-        let paths = source.included.iter().map(|path| ByteBuf::from(path.as_os_str().as_bytes()));
-        let included = paths.map(|path| (path, clock::file_time()));
-        Submission::change(&self.job, |submission| submission.included.extend(included));
     }
 }
 
 impl Source {
+    /// The key of a path of the project in [`Overrides`].
+    fn key_of(&self, path: &Path) -> ByteBuf {
+        self.root.join(path).into_os_string().into_vec().into()
+    }
+
     fn includes(&self, path: &[u8]) -> bool {
         self.included.iter().any(|named| path_of(path) == named)
     }

@@ -7,7 +7,10 @@ use super::{Desk, WAITS};
 
 #[deadline::test]
 async fn a_shell_follows_edits_but_gets_nothing_that_was_ignored() {
-    let mut desk = Desk::new(&[(".gitignore", ".env"), (".env", "secret")]).await;
+    let mut desk = Desk::new(&[(".gitignore", "new/\n.env"), (".env", "secret")]).await;
+    // The first rule is gone before the shell starts, and has never matched a file.
+    let first = desk.submit(&[], "true").await;
+    desk.write(".gitignore", ".env");
     let beta = &desk.mesh.nodes[1];
     let shell = beta.gpuvine(&["shell", "-G0", "--node", "alpha"]);
     let (_window, terminal) = pty_process::open().unwrap();
@@ -16,7 +19,8 @@ async fn a_shell_follows_edits_but_gets_nothing_that_was_ignored() {
     let variables = shell.as_std().get_envs().filter_map(|(name, value)| Some((name, value?)));
     let _shell = command.envs(variables).kill_on_drop(true).spawn(terminal).unwrap();
     let running = beta.until("the shell", |view| {
-        view.jobs.iter().find(|job| job.state == JobStatus::Running).map(|job| job.id.clone())
+        let mut shells = view.jobs.iter().filter(|job| job.id != first);
+        shells.find(|job| job.state == JobStatus::Running).map(|job| job.id.clone())
     });
     desk.job = running.await.unwrap();
     desk.write("new/deep/code", "2");
@@ -25,6 +29,10 @@ async fn a_shell_follows_edits_but_gets_nothing_that_was_ignored() {
     desk.until("cat .gitignore", "other").await;
     assert_eq!(desk.exec("test -e .env || printf missing").await, "missing");
     assert_eq!(desk.sync(&[]).await, json!([0, 0, [[".env", "was_ignored"]]]));
+
+    assert_eq!(desk.sync(&["--include", ".env"]).await, json!([1, 0, []]));
+    desk.write(".env", "edited");
+    desk.until("cat .env", "edited").await;
     desk.mesh.stop().await.unwrap();
 }
 
@@ -182,6 +190,59 @@ async fn a_folder_that_was_included_gets_new_files_until_a_rule_ignores_it_again
     desk.write("notes/third", "3");
     desk.delete(".gitignore");
     assert_eq!(desk.sync(&[]).await, json!([0, 0, [["notes/third", "was_ignored"]]]));
+    desk.mesh.stop().await.unwrap();
+}
+
+/// Dates the stored rules back, as if the clock had been wrong when they were stored.
+fn turn_back_the_clock(desk: &Desk) {
+    let folder = desk.mesh.nodes[1].dir.with_extension("user").join("gpuvine-ignored");
+    let files = crate::files::files_in(&folder);
+    assert!(!files.is_empty());
+    for file in files {
+        let file = std::fs::File::open(folder.join(file)).unwrap();
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+    }
+}
+
+#[deadline::test]
+async fn a_wrong_clock_does_not_end_a_rule() {
+    for include in [&[][..], &["--include", "notes"]] {
+        let mut desk = Desk::new(&[("notes/public", "1")]).await;
+        desk.start(&[]).await;
+        desk.sync(include).await;
+        desk.write(".gitignore", "notes/");
+        desk.submit(&[], "true").await;
+        desk.write("notes/private", "2");
+        desk.delete(".gitignore");
+        turn_back_the_clock(&desk);
+        assert_eq!(desk.sync(&[]).await, json!([0, 0, [["notes/private", "was_ignored"]]]));
+        desk.mesh.stop().await.unwrap();
+    }
+}
+
+#[deadline::test]
+async fn including_a_folder_does_not_end_a_rule_that_still_exists() {
+    let mut desk = Desk::new(&[(".gitignore", "*.key"), ("notes/public", "1")]).await;
+    desk.start(&[]).await;
+    assert_eq!(desk.sync(&["--include", "notes"]).await, json!([0, 0, []]));
+    desk.write("notes/late.key", "2");
+    desk.delete(".gitignore");
+    assert_eq!(desk.sync(&[]).await, json!([0, 1, [["notes/late.key", "was_ignored"]]]));
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn including_a_folder_in_a_copy_does_not_end_the_rule_of_the_original() {
+    let mut desk = Desk::new(&[(".gitignore", "notes/"), ("code", "1")]).await;
+    desk.start(&[]).await;
+    let original = desk.root.clone();
+    desk.root = crate::files::project(&desk.mesh, "copy", &[("code", "1"), ("notes/public", "1")]);
+    assert_eq!(desk.sync(&["--project", ".", "--include", "notes"]).await, json!([1, 1, []]));
+
+    desk.root = original;
+    desk.write("notes/private", "2");
+    desk.delete(".gitignore");
+    assert_eq!(desk.sync(&[]).await[2], json!([["notes/private", "was_ignored"]]));
     desk.mesh.stop().await.unwrap();
 }
 
