@@ -38,6 +38,7 @@ pub(crate) mod lending;
 pub(crate) mod limits;
 pub(crate) mod marks;
 mod plan;
+pub(crate) mod pulls;
 mod rebuild;
 pub(crate) mod rule;
 pub(crate) mod scope;

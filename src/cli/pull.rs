@@ -36,6 +36,7 @@ use crate::results::account::Account;
 use crate::results::download::{Download, Origin, Received};
 use crate::results::index::IndexedJob;
 use crate::results::indexes::index_of;
+use crate::results::pulls::index_for_pull;
 use crate::runtime::task_of;
 
 #[derive(Debug, clap::Args)]
@@ -428,7 +429,8 @@ impl Pull<'_> {
     ) -> Result<Received, Failure> {
         let root = to.canonicalize()?;
         let element = self.elements.get(&task.task);
-        let index = (self.is_indexed || element.is_some()).then(|| index_of(&root));
+        let index =
+            (self.is_indexed || element.is_some()).then(|| index_for_pull(&root, &self.job));
         let indexed = index.as_ref().and_then(|index| index.job(&self.job)).unwrap_or_default();
         // The kept files have held back the deletions to which the user has agreed.
         let deletes =

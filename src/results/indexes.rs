@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
-use std::fs::{self, DirBuilder};
+use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
+use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -18,16 +18,19 @@ use super::index::{Common, IndexedJob, ResultIndex, SHARED, link_name};
 use super::marks::take_over_marks;
 use crate::api::JobView;
 use crate::best_effort;
-use crate::client::StateFolder;
+use crate::client::{StateFolder, create_private_folder};
 use crate::clock;
 use crate::content::hash;
 use crate::fs::lexical::path_in;
 use crate::fs::stamp::Stamp;
+use crate::model::files::hash_file;
 use crate::model::id::whole_job;
+use crate::model::outside::OUTSIDE;
 use crate::model::pipeline::SharedPath;
 use crate::model::time::WallTime;
 
-/// A new project may be a copy of one of so many projects that have had jobs last.
+/// A new project may be a copy of one of so many projects that have had jobs last, also if those
+/// were removed or have other files.
 const ORIGINALS_MAX: usize = 8;
 
 /// The two indexes of each project.
@@ -120,7 +123,7 @@ pub(crate) fn has_only_unasked(folder: &Path) -> bool {
     })
 }
 
-/// Gives a project without an index what the latest indexes know about its files. A copy of a
+/// Gives a project without an index what other indexes know about its files. A copy of a
 /// project then passes its results on as the original does. Blocks.
 ///
 /// The path and the content decide, because nothing else tells a copy from another project. A job
@@ -131,8 +134,11 @@ pub(crate) fn start_index(root: &Path) {
         return;
     }
     index_of(root).create();
-    for own in KINDS.map(|of| of(root)).iter().filter(|own| own.is_empty()) {
-        let originals = latest_indexes(own.path().extension());
+
+    let similar = similar_projects(root);
+    for (of, own) in KINDS.map(|of| (of, of(root))).iter().filter(|(_, own)| own.is_empty()) {
+        let mut originals = latest_indexes(own.path().extension());
+        originals.extend(similar.iter().map(|other| of(other)));
         for (path, common) in equal_results(root, &originals) {
             own.set_common(&path, common);
         }
@@ -154,6 +160,25 @@ pub(super) fn time_of_birth(root: &Path) -> Option<WallTime> {
     Some(WallTime(u64::try_from(birth.as_millis()).ok()? + 10))
 }
 
+/// Whether another directory has most of the entries at the top of a project.
+pub(super) fn has_entries_of(root: &Path, other: &Path) -> bool {
+    let entries = root.read_dir().into_iter().flatten().flatten();
+    let names = entries.map(|entry| entry.file_name());
+    // The options of the new job may just have created the second folder.
+    let names = names.filter(|name| name != ".git" && name != OUTSIDE);
+    let (same, own): (Vec<_>, Vec<_>) = names.partition(|name| other.join(name).exists());
+    same.len() > own.len()
+}
+
+/// The other projects that have most entries of this one. See [`follow_rename`] for their links.
+fn similar_projects(root: &Path) -> BTreeSet<PathBuf> {
+    let entries = fs::read_dir(folder()).into_iter().flatten().flatten();
+    let targets = entries.filter_map(|entry| fs::read_link(entry.path()).ok());
+    // The links of jobs are relative.
+    let projects = targets.filter(|other| other.is_absolute() && other != root && other.is_dir());
+    projects.filter(|other| has_entries_of(root, other)).collect()
+}
+
 /// The indexes with this extension that were written last, the latest first.
 fn latest_indexes(extension: Option<&OsStr>) -> Vec<ResultIndex> {
     let mut indexes = BTreeSet::new();
@@ -171,17 +196,40 @@ fn latest_indexes(extension: Option<&OsStr>) -> Vec<ResultIndex> {
 
 /// The results in these indexes that a project has at the same path, with the same content.
 fn equal_results(root: &Path, indexes: &[ResultIndex]) -> BTreeMap<ByteBuf, Common> {
-    let mut equal = BTreeMap::new();
+    let mut versions: BTreeMap<ByteBuf, Vec<Common>> = BTreeMap::new();
     for (path, common) in indexes.iter().flat_map(|index| index.larger_than(0)) {
-        let file = root.join(OsStr::from_bytes(&path));
-        let Ok(stamp) = file.metadata().map(|found| Stamp::from(&found)) else { continue };
-        // The file may be the user's own input, which only equals a result of another project.
-        let common = Common { stamp: None, is_outdated: false, is_unasked: false, ..common };
-        if !equal.contains_key(&path) && common.is_at(&file, stamp) {
-            equal.insert(path, Common { stamp: Some(stamp.version()), ..common });
-        }
+        versions.entry(path).or_default().push(common);
     }
-    equal
+    let equal = versions.into_iter().filter_map(|(path, versions)| {
+        let common = equal_version(&root.join(OsStr::from_bytes(&path)), &versions)?;
+        Some((path, common))
+    });
+    equal.collect()
+}
+
+/// The first of these versions that a file or a link has.
+fn equal_version(file: &Path, versions: &[Common]) -> Option<Common> {
+    let (equal, found) = equal_link(file, versions).or_else(|| equal_file(file, versions))?;
+    let stamp = Some(Stamp::from(&found).version());
+    // The file may be the user's own input, which only equals a result of another project.
+    Some(Common { stamp, is_outdated: false, is_unasked: false, ..equal.clone() })
+}
+
+fn equal_link<'a>(link: &Path, versions: &'a [Common]) -> Option<(&'a Common, Metadata)> {
+    let target = fs::read_link(link).ok()?;
+    let target = target.as_os_str().as_bytes();
+    let content = Some((hash(target), target.len() as u64));
+    Some((versions.iter().find(|common| common.content == content)?, link.symlink_metadata().ok()?))
+}
+
+/// Reads the file once, and only if a version has its size.
+fn equal_file<'a>(file: &Path, versions: &'a [Common]) -> Option<(&'a Common, Metadata)> {
+    let found = file.metadata().ok().filter(Metadata::is_file)?;
+    let mut contents = versions.iter().filter_map(|common| common.content);
+    contents.find(|(_, size)| *size == found.len())?;
+
+    let content = Some(File::open(file).and_then(hash_file).ok()?);
+    Some((versions.iter().find(|common| common.content == content)?, found))
 }
 
 /// Gives a project that was renamed the indexes that it had under its old path.
@@ -210,7 +258,7 @@ fn follow_rename(root: &Path) {
 }
 
 fn create_link(link: &Path, root: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(folder())?;
+    create_private_folder(&folder())?;
     symlink(root, link)
 }
 

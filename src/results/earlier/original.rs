@@ -16,11 +16,10 @@ use crate::api::JobView;
 use crate::client::project::Tracked;
 use crate::model::files::{ancestors, is_in_or_at};
 use crate::model::id::whole_job;
-use crate::model::outside::OUTSIDE;
 use crate::model::time::WallTime;
 use crate::results::coverage::{Coverage, Missed, Unindexed, overlap};
 use crate::results::index::{Common, IndexedJob};
-use crate::results::indexes::{index_of, index_with, time_of_birth};
+use crate::results::indexes::{has_entries_of, index_of, index_with, time_of_birth};
 use crate::results::scope::Scope;
 
 /// So many jobs are told that they lack a path. Another project with the same files is told, too.
@@ -45,7 +44,7 @@ impl Search<'_> {
             }
             return None;
         };
-        if !job.has_run() || !self.has_entries_of(root) {
+        if !job.has_run() || !has_entries_of(&self.root, root) {
             return None;
         }
 
@@ -121,16 +120,6 @@ impl Search<'_> {
             }
         }
         paths
-    }
-
-    /// Whether another directory has most of the entries at the top of this project.
-    pub(super) fn has_entries_of(&self, other: &Path) -> bool {
-        let entries = self.root.read_dir().into_iter().flatten().flatten();
-        let names = entries.map(|entry| entry.file_name());
-        // The options of the new job may just have created the second folder.
-        let names = names.filter(|name| name != ".git" && name != OUTSIDE);
-        let (same, own): (Vec<_>, Vec<_>) = names.partition(|name| other.join(name).exists());
-        same.len() > own.len()
     }
 
     async fn has_version_of(&self, indexed: &IndexedJob, job: &JobView) -> Option<bool> {

@@ -15,15 +15,16 @@ use crate::model::order::Order as _;
 use crate::model::time::WallTime;
 use crate::results::coverage::{Gap, IndexMark};
 use crate::results::index::IndexedJob;
-use crate::results::indexes::{index_of, index_with, time_of_birth};
+use crate::results::indexes::{has_entries_of, index_of, index_with, time_of_birth};
 use crate::results::marks::marks_of_lost_indexes;
+use crate::results::pulls::FirstPull;
 use crate::results::wanted::has_results;
 use crate::{clock, spawn};
 
 impl Search<'_> {
     /// Asks the nodes of the latest jobs, and returns what stays unlisted then. The views of the
     /// `older` jobs lack their directories, and the daemon may not know a job at all, so the
-    /// records of the submissions and the marks of the project tell about those jobs.
+    /// records of the submissions and pulls, and the marks of the project, tell about those jobs.
     pub(super) async fn restore(&self, latest: &[JobView], older: &[JobView]) -> Option<Gap> {
         let find = Box::pin(self.records_or_views(older));
         let what = || "looking for the earlier jobs of this project".into();
@@ -47,6 +48,8 @@ impl Search<'_> {
         if let Some(first) = self.first_uncovered(records.values().collect()) {
             unlisted.push((Some(first.at), ByteBuf::new()));
         }
+        let pulls = FirstPull::all().filter(|pull| self.has_lost_index(&pull.index, pull.began));
+        unlisted.extend(pulls.map(|pull| (Some(pull.began), ByteBuf::new())));
         unlisted.extend(marks.iter().map(|mark| (Some(mark.from), ByteBuf::new())));
 
         let from = unlisted.iter().filter_map(|(submitted, _)| *submitted).min()?;
@@ -95,25 +98,34 @@ impl Search<'_> {
     }
 
     fn is_uncovered(&self, record: &Submission) -> bool {
-        let is_related =
-            |folder| self.folder_of(folder).is_some() || self.may_be_copy(folder, record.at);
-        let Some(IndexMark { root, birth, at }) = &record.index else {
-            let directory = Path::new(&record.directory);
-            return record.version.is_none()
-                && is_related(directory)
-                && !is_covered(directory, record.at);
-        };
+        if let Some(mark) = &record.index {
+            return self.has_lost_index(mark, record.at);
+        }
+        let directory = Path::new(&record.directory);
+        record.version.is_none()
+            && self.is_related(directory, record.at)
+            && !is_covered(directory, record.at)
+    }
+
+    /// Whether the index of a mark is gone, and the results that it has listed may be here. Those
+    /// have arrived since the time `began`.
+    fn has_lost_index(&self, IndexMark { root, birth, at }: &IndexMark, began: WallTime) -> bool {
         let root = Path::new(root);
         if birth.is_some() && *birth == time_of_birth(&self.root) && !root.exists() {
             // The project was renamed, and its index should have followed.
             return !self.index.has_existed_at(*at);
         }
-        is_related(root) && !index_of(root).has_existed_at(*at)
+        self.is_related(root, began) && !index_of(root).has_existed_at(*at)
+    }
+
+    /// Whether a directory is in this project, or may have been copied to it after a time.
+    fn is_related(&self, directory: &Path, after: WallTime) -> bool {
+        self.folder_of(directory).is_some() || self.may_be_copy(directory, after)
     }
 
     /// Whether this project may have been copied from a directory after a time.
     fn may_be_copy(&self, directory: &Path, after: WallTime) -> bool {
-        time_of_birth(&self.root) >= Some(after) && self.has_entries_of(directory)
+        time_of_birth(&self.root) >= Some(after) && has_entries_of(&self.root, directory)
     }
 
     /// Lists the results of a job that are here. Returns whether its nodes could name all of them.

@@ -119,6 +119,75 @@ async fn the_first_job_without_the_index_names_again_what_is_left_out() {
     desk.mesh.stop().await.unwrap();
 }
 
+/// `cp -r` drops the extended attributes.
+const IN_PLAIN_COPY: &str = "cp -r . ../copy; cd ../copy";
+
+#[deadline::test]
+async fn without_the_index_the_pulled_results_of_another_project_are_named_in_a_plain_copy() {
+    let desk = Desk::new(&IGNORED_RESULTS).await;
+    let run = format!("{PULL_OTHER}; {IN_PLAIN_COPY}; {FORGET}; gpuvine run -q --auto sh list.sh");
+    desk.prints(&run, &[UNLISTED]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn without_any_state_the_results_in_a_plain_copy_of_a_repository_are_named() {
+    for get in [PULL_OTHER, "gpuvine run -J a sh write.sh"] {
+        let desk = Desk::new(&IGNORED_RESULTS).await;
+        // The original is gone, as if the copy were on another machine.
+        let run = format!(
+            "mkdir .git; touch .git/HEAD; {get}; gpuvine clean -y a; {IN_PLAIN_COPY}
+            rm -r ../project; {FORGET_ALL}; gpuvine run -q --auto sh list.sh"
+        );
+        desk.prints(&run, &[UNLISTED]).await;
+        desk.mesh.stop().await.unwrap();
+    }
+}
+
+#[deadline::test]
+async fn a_plain_copy_passes_on_the_results_of_a_project_that_many_others_have_followed() {
+    for get in [PULL_OTHER, "gpuvine run sh write.sh"] {
+        let desk = Desk::new(&IGNORED_RESULTS).await;
+        desk.run(&format!(
+            "{get}; date > dist/mine
+            for n in $(seq 9); do mkdir ../$n; (cd ../$n; gpuvine run -G0 --out $n touch $n); done"
+        ))
+        .await;
+        let printed = desk.run(&format!("{IN_PLAIN_COPY}; gpuvine run -q --auto sh list.sh")).await;
+        assert_eq!(printed, "dist/model\n", "{get}");
+        desk.mesh.stop().await.unwrap();
+    }
+}
+
+#[deadline::test]
+async fn a_pull_into_a_copy_or_a_renamed_project_keeps_its_earlier_results() {
+    for change in [IN_PLAIN_COPY, "mv ../project ../new; cd -P ../new"] {
+        let desk = Desk::new(&IGNORED_RESULTS).await;
+        let run = format!(
+            "{{ gpuvine run sh write.sh; mkdir ../other
+            (cd ../other; gpuvine run -J a --out new touch new)
+            {change}; gpuvine pull a --to .; }} > /dev/null 2>&1
+            gpuvine run -q --auto sh list.sh"
+        );
+        let printed = desk.run(&run).await;
+        assert_eq!(printed, "dist/model\n", "{change}");
+        desk.mesh.stop().await.unwrap();
+    }
+}
+
+#[deadline::test]
+async fn a_copy_passes_on_the_links_among_its_results_and_no_link_of_the_user() {
+    let desk = Desk::new(&IGNORED_RESULTS).await;
+    let run = format!(
+        "gpuvine run --out dist sh -c 'sh write.sh; ln -s model dist/last; printf 12 > dist/old'
+        {IN_PLAIN_COPY}; printf 34 > ab; ln -sf ../ab dist/old"
+    );
+    desk.run(&run).await;
+    let printed = desk.run("cd ../copy; gpuvine run -q --auto sh list.sh").await;
+    assert_eq!(printed, "dist/last\ndist/model\n");
+    desk.mesh.stop().await.unwrap();
+}
+
 /// A project whose file system can keep marks. If there is none, the test is reported as skipped.
 async fn desk_with_marks() -> Option<Desk> {
     let desk = Desk::new(&IGNORED_RESULTS).await;
@@ -161,11 +230,14 @@ async fn without_any_state_the_results_of_a_job_that_the_daemon_does_not_know_ar
 #[deadline::test]
 async fn a_copy_or_a_new_name_of_a_project_casts_no_doubt_on_its_ignored_files() {
     let Some(desk) = desk_with_marks().await else { return };
+    desk.run("mkdir .git; touch .git/HEAD").await;
     desk.run(&format!("gpuvine run --out own touch own; {PULL_OTHER}; date > dist/mine")).await;
     let changes = [
         "cp -a . ../copy; cd ../copy",
         "mv ../copy ../renamed; cd ../renamed",
         "cp -a ../renamed ../second; cd ../second",
+        "cp -r ../second ../plain; cd ../plain",
+        "cp -al . ../linked; cd ../linked",
     ];
     for change in changes {
         let printed = desk.run(&format!("{change}; gpuvine run -q --auto sh list.sh")).await;
@@ -218,7 +290,7 @@ async fn a_deleted_index_is_rebuilt_also_if_another_job_has_begun_the_new_one() 
             "gpuvine submit -J b --hold --out other touch other; {FORGET}
             gpuvine release b; gpuvine wait b"
         ),
-        "cp -r . ../copy; cd ../copy".to_owned(),
+        IN_PLAIN_COPY.to_owned(),
     ];
     for begin in begin {
         let desk = Desk::new(&IGNORED_RESULTS).await;
