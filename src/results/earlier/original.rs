@@ -114,12 +114,19 @@ impl Search<'_> {
         for (path, common) in index_of(original).files_in(b"") {
             if whole_job(&common.job) == job.id
                 && modified(&self.root, &path) < modified(original, &path)
+                && !self.has_content_of(&path, &common)
             {
                 let out = out_paths(job).find(|out| !out.is_empty() && is_in_or_at(&path, out));
                 paths.extend(out.or_else(|| ancestors(&path).last()).map(ByteBuf::from));
             }
         }
         paths
+    }
+
+    /// Whether this project has got the same content at a path. `tar` rounds the times of files.
+    fn has_content_of(&self, path: &[u8], result: &Common) -> bool {
+        let own = self.index.result_at(path);
+        own.is_some_and(|own| own.stamp.is_some() && own.content == result.content)
     }
 
     async fn has_version_of(&self, indexed: &IndexedJob, job: &JobView) -> Option<bool> {

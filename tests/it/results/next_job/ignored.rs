@@ -188,6 +188,17 @@ async fn a_copy_passes_on_the_links_among_its_results_and_no_link_of_the_user() 
     desk.mesh.stop().await.unwrap();
 }
 
+#[deadline::test]
+async fn a_copy_whose_files_have_older_times_is_not_said_to_lack_results() {
+    let desk = Desk::new(&IGNORED_RESULTS).await;
+    desk.run("gpuvine run --auto sh write.sh").await;
+    let run = format!(
+        "{IN_PLAIN_COPY}; touch -t 200001010000 dist/model; gpuvine run -q --auto sh list.sh"
+    );
+    assert_eq!(desk.run(&run).await, "dist/model\n");
+    desk.mesh.stop().await.unwrap();
+}
+
 /// A project whose file system can keep marks. If there is none, the test is reported as skipped.
 async fn desk_with_marks() -> Option<Desk> {
     let desk = Desk::new(&IGNORED_RESULTS).await;
