@@ -52,6 +52,16 @@ def test_a_temporary_node_is_never_a_holder_a_home_or_the_controller(lab):
 
     until("the mesh has a controller", controllers, PATIENCE)
     assert POD not in controllers()
+
+    # A released server drops a release that comes before it has heard of the job's new home.
+    def homes(node):
+        return {(job["id"], job["home"]) for job in lab.view(node, "jobs")}
+
+    def knows_homes():
+        claimed = {job for job, home in homes(NEW) if home == NEW}
+        return not any((job, "server-old") in homes("server-old") for job in claimed)
+
+    until("both servers name the same homes", knows_homes, PATIENCE)
     for job, node in jobs.items():
         lab.run(node, "release", job)
         lab.run(node, "wait", job)

@@ -301,6 +301,9 @@ impl Replicas {
             entry.next = None;
             adopt = Some(Effect::Tell(JobInput::Adopt(entry.record.clone())));
         } else {
+            if self.stays_on && entry.next.is_none() {
+                self.following.forget_wishes(job);
+            }
             waiting.into_iter().for_each(|effect| out.push(Effect::Job(effect)));
             // Its watchers may wait until it is stored.
             out.push(Effect::Job(JobEffect::Changed(job)));

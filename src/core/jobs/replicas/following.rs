@@ -133,6 +133,13 @@ impl Following {
         self.timers.set(job, None);
     }
 
+    /// This node has written all wishes as the home. They must not undo later changes.
+    pub(super) fn forget_wishes(&mut self, job: JobId) {
+        if let Some(followed) = self.jobs.get_mut(&job) {
+            followed.wishes.clear();
+        }
+    }
+
     fn wish(&mut self, job: JobId, wish: Wish) {
         let wishes = &mut self.jobs.entry(job).or_default().wishes;
         let is_hold = |it: &Wish| matches!(it, Wish::Hold(_));
@@ -221,8 +228,8 @@ impl Replicas {
         out: &mut Outbox<Effect>,
     ) {
         let is_followed = self.following.jobs.get(&job).is_some_and(|it| it.known.is_some());
-        let may_move = !self.stays_on && self.entries.contains_key(&job);
-        if is_followed || may_move {
+        // A server, too, may have been replaced while it was off, and not know that yet.
+        if is_followed || self.entries.contains_key(&job) {
             self.following.wish(job, wish);
         }
         if is_followed {

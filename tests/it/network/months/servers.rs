@@ -6,7 +6,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use test_support::leftovers::belonging;
 
 use super::{GPU, Gate, misses, project, reaches, read, submit};
-use crate::support::{code, gpuvine, mesh, program};
+use crate::support::{code, gpuvine, mesh, program, text};
 
 /// Alpha is the home of four jobs, and has no GPU. The first runs on beta.
 async fn with_queue() -> (Mesh, Gate, Vec<String>) {
@@ -149,6 +149,44 @@ async fn the_waiting_jobs_of_a_server_that_was_cut_off_are_held() {
         laptop.output(&["release", job]).await.unwrap();
     }
     all_run_once(mesh, gate, jobs).await;
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn changes_reach_the_new_home_from_a_server_that_does_not_know_of_it_yet() {
+    let mut mesh = mesh(&[("alpha", GPU), ("beta", GPU)]).await;
+    let folder = project(&mesh, "project");
+    let released = submit(&mesh.nodes[1], &folder, "--hold", "true").await;
+    let cancelled = submit(&mesh.nodes[1], &folder, "--hold", "true").await;
+    let array = submit(&mesh.nodes[1], &folder, "--hold --array 0-1", "true").await;
+    let element = format!("{array}.1");
+    mesh.nodes[1].kill().await.unwrap();
+    misses(&mesh.nodes[0], "beta").await;
+    mesh.nodes[0].output(&["lost", "beta"]).await.unwrap();
+    let has_all = |view: &View| view.jobs.iter().filter(|it| it.home == "alpha").nth(2).map(drop);
+    mesh.nodes[0].until("alpha is the home", has_all).await.unwrap();
+    // The answer comes when alpha has stored the jobs as its own.
+    mesh.nodes[0].output(&["hold", &released, &cancelled, &array]).await.unwrap();
+
+    mesh.nodes[0].kill().await.unwrap();
+    mesh.nodes[1].start(None).await.unwrap();
+    let changes =
+        [["release", &released], ["cancel", &cancelled], ["cancel", &element], ["release", &array]];
+    for change in changes {
+        let told = text(&gpuvine(&mesh.nodes[1], &change, b"").await.stderr);
+        assert!(told.contains("this node repeats it"), "{change:?}: {told}");
+    }
+
+    mesh.nodes[0].start(None).await.unwrap();
+    let beta = &mesh.nodes[1];
+    for (job, state) in [(released, "succeeded"), (cancelled, "cancelled"), (element, "cancelled")]
+    {
+        gpuvine(beta, &["wait", &job], b"").await;
+        let shown = beta.output(&["show", "--json", &job]).await.unwrap();
+        let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
+        assert_eq!(shown["state"], state, "{job}");
+    }
+    mesh.stop().await.unwrap();
 }
 
 #[deadline::test]
