@@ -426,6 +426,9 @@ impl EventLoop {
             }
             Request::Job { prefix, reply } => drop(reply.send(self.find(&prefix))),
             Request::HomeOf(job, reply) => _ = reply.send(self.node.jobs().other_home(job)),
+            Request::OriginOf(job, reply) => {
+                _ = reply.send(self.node.jobs().find(job).and_then(|record| record.spec.origin));
+            }
             Request::IsInvolved(job, by, to) => _ = to.send(self.node.jobs().is_involved(job, by)),
             Request::Named { name, reply } => drop(reply.send(self.named(&name))),
             Request::Jobs { all, reply } => drop(reply.send(self.job_snapshots(all))),

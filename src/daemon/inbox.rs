@@ -162,6 +162,8 @@ pub(crate) enum Request {
     Metrics(oneshot::Sender<NodeCounts>),
     /// The other home of a job that was submitted here.
     HomeOf(JobId, oneshot::Sender<Option<NodeId>>),
+    /// The node that has submitted a job which can get another home.
+    OriginOf(JobId, oneshot::Sender<Option<NodeId>>),
     /// Whether a node has submitted a job of this home, or has a task of it.
     IsInvolved(JobId, NodeId, oneshot::Sender<bool>),
     /// The jobs of this home with a name, latest last.

@@ -36,35 +36,39 @@ struct Remark {
 impl Node {
     /// Passes an input of the daemon to the jobs. A user's change may be for another home.
     pub(super) fn on_job_input(&mut self, input: jobs::Input, turn: &mut Turn<'_>) {
-        let also = match input {
-            jobs::Input::Cancel { job, now } => {
-                Some(replicas::Input::Wish(job, Wish::Cancel { element: None, now }))
+        let wish = self.wish_in(&input);
+        match input {
+            jobs::Input::NodeExpelled(node) => {
+                self.tell_replicas(replicas::Input::NodeExpelled(node), turn);
+                self.tell_jobs(input, turn);
+                self.settle_departures(turn);
+                self.remembered.forget(node);
             }
+            jobs::Input::NodeReadmitted(node) => {
+                self.tell_replicas(replicas::Input::NodeReadmitted(node), turn);
+                self.tell_jobs(input, turn);
+            }
+            jobs::Input::Stored { job, ended: true } => {
+                self.tell_jobs(input, turn);
+                self.tell_end_to_homes(job, turn);
+            }
+            _ => self.tell_jobs(input, turn),
+        }
+        if let Some((job, wish)) = wish {
+            self.tell_replicas(replicas::Input::Wish(job, wish), turn);
+        }
+    }
+
+    /// The change in an input that another home of the job would have to make, too.
+    fn wish_in(&self, input: &jobs::Input) -> Option<(JobId, Wish)> {
+        match *input {
+            jobs::Input::Cancel { job, now } => Some((job, Wish::Cancel { element: None, now })),
             // Another home of a service may have given the same index to a replica that serves.
             jobs::Input::CancelElement { array, index, now } if !self.jobs.steers(array) => {
-                Some(replicas::Input::Wish(array, Wish::Cancel { element: Some(index), now }))
+                Some((array, Wish::Cancel { element: Some(index), now }))
             }
-            jobs::Input::Hold { job, held } => Some(replicas::Input::Wish(job, Wish::Hold(held))),
-            jobs::Input::NodeExpelled(node) => Some(replicas::Input::NodeExpelled(node)),
-            jobs::Input::NodeReadmitted(node) => Some(replicas::Input::NodeReadmitted(node)),
+            jobs::Input::Hold { job, held } => Some((job, Wish::Hold(held))),
             _ => None,
-        };
-        if let Some(also) = also {
-            self.tell_replicas(also, turn);
-        }
-        if let jobs::Input::NodeExpelled(node) = input {
-            self.tell_jobs(input, turn);
-            self.settle_departures(turn);
-            self.remembered.forget(node);
-            return;
-        }
-        let ended = match input {
-            jobs::Input::Stored { job, ended: true } => Some(job),
-            _ => None,
-        };
-        self.tell_jobs(input, turn);
-        if let Some(job) = ended {
-            self.tell_end_to_homes(job, turn);
         }
     }
 

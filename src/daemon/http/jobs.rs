@@ -291,10 +291,10 @@ async fn stored_change(
     let id = views::id(job);
     if job.detached || job.details().lasts {
         // An element is a part of its array's record, and has no more news once it has ended.
-        let record = job.element.map_or(job.task.job, |element| element.array).to_string();
+        let record = job.element.map_or(job.task.job, |element| element.array);
         let stored = async {
             for _ in 0..REPLACED_MAX {
-                let mut changes = find(api, peer, record.clone()).await?.changes;
+                let mut changes = find(api, peer, record.to_string()).await?.changes;
                 // The record that is being written may lack the change. The next one has it.
                 let next = changes.borrow().records_stored + 2;
                 let has_it = |job: &JobSnapshot| job.is_stored || job.records_stored >= next;
@@ -312,9 +312,14 @@ async fn stored_change(
             let message = format!(
                 "cannot store the change of job {id}: most nodes that have its record do not answer"
             );
-            let hint = match outlives_restart {
-                true => "this node repeats it until they do",
-                false => "this node repeats it until they do, but forgets it if it is restarted",
+            let origin = api.ask(|reply| Request::OriginOf(record, reply)).await?;
+            // A later home takes changes only from the node that has submitted the job.
+            let hint = if origin.is_some_and(|origin| origin != api.streams.me) {
+                "try again when they do, because the job may have got another home"
+            } else if outlives_restart {
+                "this node repeats it until they do"
+            } else {
+                "this node repeats it until they do, but forgets it if it is restarted"
             };
             return Err(Code::NotStored.error(message).hint(hint));
         }

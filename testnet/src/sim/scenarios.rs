@@ -1,5 +1,6 @@
 //! Runs the fixed scenarios of its modules.
 
+mod changes;
 pub(crate) mod field;
 pub(crate) mod notifications;
 mod regressions;
@@ -17,9 +18,16 @@ pub(crate) type Scenario = (&'static str, &'static [usize], fn(&mut Story));
 
 /// All scenarios.
 pub(crate) fn all() -> impl Iterator<Item = &'static Scenario> {
-    [field::ALL, regressions::ALL, notifications::ALL, retiring::ALL, services::ALL, temporary::ALL]
-        .into_iter()
-        .flatten()
+    let modules = [
+        field::ALL,
+        regressions::ALL,
+        changes::ALL,
+        notifications::ALL,
+        retiring::ALL,
+        services::ALL,
+        temporary::ALL,
+    ];
+    modules.into_iter().flatten()
 }
 
 /// Runs a scenario, then ends all faults and checks that the mesh recovers.

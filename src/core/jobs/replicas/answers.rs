@@ -295,15 +295,13 @@ impl Replicas {
             entry.role = Role::Home;
             entry.has_leapt = false;
             if self.stays_on {
-                self.following.remove(job);
+                self.following.stop(job);
             }
             // Its jobs asked for this before they knew the record that follows.
             entry.next = None;
             adopt = Some(Effect::Tell(JobInput::Adopt(entry.record.clone())));
         } else {
-            if self.stays_on && entry.next.is_none() {
-                self.following.forget_wishes(job);
-            }
+            self.following.forget_stored(job, entry);
             waiting.into_iter().for_each(|effect| out.push(Effect::Job(effect)));
             // Its watchers may wait until it is stored.
             out.push(Effect::Job(JobEffect::Changed(job)));
@@ -322,7 +320,10 @@ impl Replicas {
             self.write_again(job, now, out);
         }
         // After the new holders: if this home is lost soon, too, most of them must be left.
-        out.extend(adopt);
+        if let Some(adopt) = adopt {
+            out.push(adopt);
+            self.following.repeat_wishes(job, out);
+        }
     }
 
     /// Forgets a job that has ended, when its holders know that.

@@ -2,7 +2,9 @@
 //! keeps a copy of each record, and passes on what users want changed.
 //!
 //! The home sends each write. This node also asks, when a holder comes or goes and once a minute,
-//! because it may have slept or a message may be lost. Wishes are repeated until a write has them.
+//! because it may have slept or a message may be lost.
+
+pub(super) mod wishes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -123,29 +125,19 @@ impl Following {
         self.timers.next()
     }
 
-    /// Whether the other home of a job has yet to confirm a change.
-    pub(super) fn has_wishes(&self, job: JobId) -> bool {
-        self.jobs.get(&job).is_some_and(|it| it.known.is_some() && !it.wishes.is_empty())
-    }
-
     pub(super) fn remove(&mut self, job: JobId) {
         self.jobs.remove(&job);
         self.timers.set(job, None);
     }
 
-    /// This node has written all wishes as the home. They must not undo later changes.
-    pub(super) fn forget_wishes(&mut self, job: JobId) {
-        if let Some(followed) = self.jobs.get_mut(&job) {
-            followed.wishes.clear();
+    /// Stops following a job of which this node becomes the home. The wishes stay.
+    pub(super) fn stop(&mut self, job: JobId) {
+        self.timers.set(job, None);
+        if let Some(Followed { wishes, .. }) = self.jobs.remove(&job)
+            && !wishes.is_empty()
+        {
+            self.jobs.insert(job, Followed { wishes, ..Followed::default() });
         }
-    }
-
-    fn wish(&mut self, job: JobId, wish: Wish) {
-        let wishes = &mut self.jobs.entry(job).or_default().wishes;
-        let is_hold = |it: &Wish| matches!(it, Wish::Hold(_));
-        wishes.retain(|(_, old)| *old != wish && !(is_hold(old) && is_hold(&wish)));
-        self.wished += 1;
-        wishes.push((self.wished, wish));
     }
 }
 
@@ -214,26 +206,8 @@ impl Replicas {
         if let Some((record, _)) =
             replica.filter(|it| it.holders.nodes.len() >= HOLDERS).and_then(read)
         {
-            self.following.remove(job);
+            self.following.stop(job);
             self.read_register(record, now, out);
-        }
-    }
-
-    /// Notes a wish if the job has another home, or may get one before the change is written.
-    pub(super) fn on_wish(
-        &mut self,
-        job: JobId,
-        wish: Wish,
-        now: Instant,
-        out: &mut Outbox<Effect>,
-    ) {
-        let is_followed = self.following.jobs.get(&job).is_some_and(|it| it.known.is_some());
-        // A server, too, may have been replaced while it was off, and not know that yet.
-        if is_followed || self.entries.contains_key(&job) {
-            self.following.wish(job, wish);
-        }
-        if is_followed {
-            self.ask(job, now, out);
         }
     }
 

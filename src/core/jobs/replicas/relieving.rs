@@ -2,7 +2,8 @@
 //! submitter from then on what happens to the job.
 
 use super::HOLDERS;
-use super::{DO_WITHOUT_AFTER, Effect, JobEffect, JobInput, JobRecord, Replicas, Role, record};
+use super::following::wishes::input_for;
+use super::{DO_WITHOUT_AFTER, Effect, JobEffect, JobRecord, Replicas, Role, record};
 use crate::core::jobs::JobState;
 use crate::model::following::{Message, WISHES_MAX, Wish};
 use crate::model::id::{JobId, NodeId};
@@ -112,13 +113,7 @@ impl Replicas {
             self.write_again(job, now, out);
         }
         for (_, wish) in new {
-            out.push(Effect::Tell(match wish {
-                Wish::Cancel { element: None, now } => JobInput::Cancel { job, now },
-                Wish::Cancel { element: Some(index), now } => {
-                    JobInput::CancelElement { array: job, index, now }
-                }
-                Wish::Hold(held) => JobInput::Hold { job, held },
-            }));
+            out.push(Effect::Tell(input_for(job, wish)));
         }
     }
 

@@ -172,8 +172,9 @@ async fn changes_reach_the_new_home_from_a_server_that_does_not_know_of_it_yet()
     mesh.nodes[1].start(None).await.unwrap();
     let changes =
         [["release", &released], ["cancel", &cancelled], ["cancel", &element], ["release", &array]];
-    for change in changes {
-        let told = text(&gpuvine(&mesh.nodes[1], &change, b"").await.stderr);
+    let commands = changes.iter().map(|change| gpuvine(&mesh.nodes[1], change, b""));
+    for (change, output) in changes.iter().zip(futures::future::join_all(commands).await) {
+        let told = text(&output.stderr);
         assert!(told.contains("this node repeats it"), "{change:?}: {told}");
     }
 
@@ -186,6 +187,24 @@ async fn changes_reach_the_new_home_from_a_server_that_does_not_know_of_it_yet()
         let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
         assert_eq!(shown["state"], state, "{job}");
     }
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_home_does_not_promise_to_repeat_the_change_of_a_job_from_another_node() {
+    let (mut mesh, gate, jobs) = with_queue().await;
+    for server in &mut mesh.nodes[1..] {
+        server.kill().await.unwrap();
+    }
+    mesh.nodes[1].start(None).await.unwrap();
+    let output = gpuvine(&mesh.nodes[1], &["release", &jobs[1]], b"").await;
+    let told = text(&output.stderr);
+    assert!(code(&output) != 0 && told.contains("try again when they do"), "{told}");
+
+    mesh.nodes[2].start(None).await.unwrap();
+    gate.open();
+    mesh.nodes[0].output(&["wait", &jobs[1]]).await.unwrap();
     mesh.stop().await.unwrap();
 }
 

@@ -1,0 +1,98 @@
+//! A user changes a job on a server that another server replaces as the job's home.
+
+use gpuvine::core::jobs::JobRecord;
+use gpuvine::model::id::JobId;
+
+use super::Scenario;
+use super::story::{Story, has_ended, need, node, secs, sees, state};
+use crate::sim::machine::Temper;
+use crate::sim::world::World;
+
+pub(super) const ALL: &[Scenario] = &[
+    ("an old release does not undo a hold at the next home", &[1, 1], old_release),
+    ("a release takes effect on a home that has missed the hold", &[1, 1, 1], late_release),
+    ("a replaced home passes on a cancellation after its restart", &[1, 1], late_cancellation),
+];
+
+const FIRST: usize = 0;
+const SECOND: usize = 1;
+
+/// Submits a job on the first server that cannot start during the next minutes.
+fn submit_for_later(story: &mut Story) -> JobId {
+    let temper = Temper { runs: secs(1), detached: true, begins: secs(150), ..Temper::default() };
+    let job = story.submit(FIRST, need(1), temper);
+    story.world.run(secs(5));
+    job
+}
+
+/// The record of a job on a machine that takes itself for the job's home.
+fn own_record(world: &World, machine: usize, job: JobId) -> Option<&JobRecord> {
+    node(world, machine)?.jobs().find(job).filter(|record| record.copy_of.is_none())
+}
+
+fn next_home(world: &World, job: JobId) -> Option<usize> {
+    (SECOND..world.machines.len()).find(|machine| own_record(world, *machine, job).is_some())
+}
+
+fn is_held_at_next_home(world: &World, job: JobId) -> bool {
+    let record = next_home(world, job).and_then(|home| own_record(world, home, job));
+    record.is_some_and(|record| record.held)
+}
+
+/// The second of two servers becomes the home, because the first one does not answer.
+fn declare_first_lost(story: &mut Story, job: JobId) {
+    story.until("the first server is missed", |world| sees(world, SECOND) == 0);
+    story.world.declare_lost(SECOND, FIRST);
+    story.until("the job has another home", |world| next_home(world, job).is_some());
+}
+
+fn hold_at_next_home(story: &mut Story, job: JobId) {
+    story.until("the job has another home", |world| next_home(world, job).is_some());
+    if let Some(home) = next_home(&story.world, job) {
+        story.world.hold(home, job, true);
+    }
+    story.world.run(secs(1));
+    story.expect("the next home holds the job", |world| is_held_at_next_home(world, job));
+}
+
+fn old_release(story: &mut Story) {
+    let job = submit_for_later(story);
+    story.world.hold(FIRST, job, false);
+    story.world.run(secs(5));
+
+    story.world.freeze(FIRST, false);
+    declare_first_lost(story, job);
+    hold_at_next_home(story, job);
+
+    story.world.thaw(FIRST);
+    story.until("the first server follows", |world| own_record(world, FIRST, job).is_none());
+    story.world.run(secs(30));
+    story.expect("the job is still held", |world| is_held_at_next_home(world, job));
+    story.world.hold(SECOND, job, false);
+}
+
+fn late_release(story: &mut Story) {
+    let job = submit_for_later(story);
+    story.world.isolate(FIRST);
+    hold_at_next_home(story, job);
+
+    story.world.hold(FIRST, job, false);
+    story.world.heal();
+    story.until("the job ends", |world| has_ended(world, FIRST, job));
+}
+
+fn late_cancellation(story: &mut Story) {
+    let job = submit_for_later(story);
+    story.world.kill(FIRST);
+    declare_first_lost(story, job);
+    story.world.run(secs(1));
+
+    story.world.isolate(FIRST);
+    story.world.start(FIRST);
+    story.world.cancel(FIRST, job, false);
+    story.world.heal();
+    story.world.run(secs(60));
+    story.expect("the job is cancelled", |world| {
+        state(world, SECOND, job).is_some_and(|state| state.is_ended())
+    });
+}
