@@ -54,13 +54,26 @@ impl RuleLog {
         Self { ids: ids.collect(), folder }
     }
 
-    pub(crate) fn latest(&self) -> Option<VersionId> {
+    /// The latest version. An empty log gets a version without rules, so that a job notices if the
+    /// log is deleted later. `None` if the log cannot be written.
+    pub(crate) fn latest_or_begin(mut self) -> Option<VersionId> {
+        if self.ids.is_empty() {
+            self.add(&RuleFiles::new());
+        }
+        self.latest()
+    }
+
+    fn latest(&self) -> Option<VersionId> {
         self.ids.last().copied()
+    }
+
+    pub(super) fn has(&self, id: VersionId) -> bool {
+        self.ids.contains(&id)
     }
 
     /// The versions that may be later than `start`. If the log lacks `start`, all of them may be.
     pub(super) fn after(&self, start: Option<VersionId>) -> impl Iterator<Item = VersionId> {
-        let start = start.filter(|start| self.ids.contains(start)).unwrap_or_default();
+        let start = start.filter(|start| self.has(*start)).unwrap_or_default();
         self.ids.iter().copied().filter(move |id| id.position >= start.position && *id != start)
     }
 
@@ -79,10 +92,8 @@ impl RuleLog {
 
         let position = latest.unwrap_or_default().position.saturating_add(1);
         let id = VersionId { position, token: rand::random() };
-        if latest.is_some() || !files.is_empty() {
-            let stored = self.write(id, files).and_then(|()| self.shorten(VERSIONS_MAX));
-            best_effort::log("store the ignore rules in", &self.folder, stored);
-        }
+        let stored = self.write(id, files).and_then(|()| self.shorten(VERSIONS_MAX));
+        best_effort::log("store the ignore rules in", &self.folder, stored);
         id
     }
 

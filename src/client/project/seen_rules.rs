@@ -48,8 +48,9 @@ impl SeenRules {
         Self { start, present: files, versions }
     }
 
-    /// Stores the present rules, and adds the rules that other commands have stored. Blocks.
-    pub(super) fn update(&mut self, root: &Path, inner: &[PathBuf]) {
+    /// Stores the present rules, and adds the rules that other commands have stored. The job was
+    /// submitted in `original`, of which this project may be a copy. Blocks.
+    pub(super) fn update(&mut self, root: &Path, original: &Path, inner: &[PathBuf]) {
         let files = read_rules(root, inner);
         let mut log = RuleLog::of(root);
         let id = log.add(&files);
@@ -58,12 +59,18 @@ impl SeenRules {
             self.present.clone_from(&files);
             self.versions.insert(id, Version::parse(root, files));
         }
-        self.add_stored(root, &log);
+
+        if original != root {
+            self.add_stored(root, &log, log.after(self.start));
+            log = RuleLog::of(original);
+        }
+        // If the job's log was deleted, its start stands for all versions that are lost.
+        let lost = self.start.filter(|start| !log.has(*start));
+        self.add_stored(root, &log, log.after(self.start).chain(lost));
     }
 
-    /// Adds the versions of a log, which may be that of another directory. Blocks.
-    pub(super) fn add_stored(&mut self, root: &Path, log: &RuleLog) {
-        for id in log.after(self.start) {
+    fn add_stored(&mut self, root: &Path, log: &RuleLog, ids: impl Iterator<Item = VersionId>) {
+        for id in ids {
             self.versions.entry(id).or_insert_with(|| Version::parse(root, log.read(id)));
         }
     }

@@ -71,7 +71,7 @@ impl Sender<'_> {
         named.infers_results = is_inferred;
 
         let rules_before =
-            named.project.as_ref().and_then(|project| RuleLog::of(&project.root).latest());
+            named.project.as_ref().and_then(|project| RuleLog::of(&project.root).latest_or_begin());
         let mut recent = Recent::default();
         if let Some(Project { root, .. }) = &named.project {
             start_index(root);

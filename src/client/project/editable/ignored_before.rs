@@ -13,7 +13,7 @@ use crate::client::history::{Overrides, Submission};
 use crate::client::project::copies::originals_of;
 use crate::client::project::once_ignored::OnceIgnored;
 use crate::client::project::outgoing::{Asked, Private, may_leave};
-use crate::client::project::rule_log::{RuleLog, VersionId};
+use crate::client::project::rule_log::VersionId;
 use crate::client::project::rules::{Tracked, is_brought_back};
 use crate::client::project::scan::{Scan, What};
 use crate::client::project::seen_rules::SeenRules;
@@ -48,10 +48,9 @@ impl IgnoredBefore {
     /// submitted in `original`, of which this project may be a copy.
     pub(super) fn update(&mut self, root: &Path, original: &Path, scan: &Scan) {
         self.paths.update(root, &scan.left_out);
-        self.rules.update(root, &scan.rule_files);
+        self.rules.update(root, original, &scan.rule_files);
         if original != root {
             self.paths.add_stored(original);
-            self.rules.add_stored(root, &RuleLog::of(original));
         }
         self.overrides = Submission::for_sync(&self.job).overrides;
         self.tracked = Tracked::of(root);

@@ -193,9 +193,32 @@ async fn a_folder_that_was_included_gets_new_files_until_a_rule_ignores_it_again
     desk.mesh.stop().await.unwrap();
 }
 
+fn stored_rules(desk: &Desk) -> std::path::PathBuf {
+    desk.mesh.nodes[1].dir.with_extension("user").join("gpuvine-ignored")
+}
+
+#[deadline::test]
+async fn a_rule_does_not_end_when_the_stored_rules_are_deleted() {
+    for is_begun_again in [false, true] {
+        let mut desk = Desk::new(&[("notes/public", "1")]).await;
+        desk.start(&[]).await;
+        desk.write(".gitignore", "notes/");
+        desk.submit(&[], "true").await;
+        desk.write("notes/private", "2");
+        desk.delete(".gitignore");
+        std::fs::remove_dir_all(stored_rules(&desk)).unwrap();
+        if is_begun_again {
+            desk.submit(&[], "true").await;
+        }
+        assert_eq!(desk.sync(&[]).await, json!([0, 0, [["notes/private", "was_ignored"]]]));
+        assert_eq!(desk.sync(&["--include", "notes/private"]).await, json!([1, 0, []]));
+        desk.mesh.stop().await.unwrap();
+    }
+}
+
 /// Dates the stored rules back, as if the clock had been wrong when they were stored.
 fn turn_back_the_clock(desk: &Desk) {
-    let folder = desk.mesh.nodes[1].dir.with_extension("user").join("gpuvine-ignored");
+    let folder = stored_rules(desk);
     let files = crate::files::files_in(&folder);
     assert!(!files.is_empty());
     for file in files {
