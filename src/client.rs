@@ -43,7 +43,7 @@ use std::path::PathBuf;
 use strum::VariantArray as _;
 
 pub(crate) use self::error::{Error, ErrorKind, explain_numbers};
-pub(crate) use self::folders::{StateFolder, create_private_folder, user_folder};
+pub(crate) use self::folders::{StateFolder, user_folder};
 use self::project::cache::Cache;
 use crate::clock::Wait;
 use crate::model::time::Duration;

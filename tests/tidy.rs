@@ -99,7 +99,7 @@ const IMPORTS: [(&str, &[&str]); 25] = [
         ],
     ),
     ("results", &["api", "client", "clock", "content", "fs", "model", "runtime"]),
-    ("proxy", &["api", "clock", "core::policy", "model", "runtime::os::guests", "wire"]),
+    ("proxy", &["api", "clock", "core::policy", "fs", "model", "runtime::os::guests", "wire"]),
     ("fs", &["model"]),
     ("metrics", &["model"]),
     (
@@ -123,7 +123,7 @@ const IMPORTS: [(&str, &[&str]); 25] = [
     ("runtime", &["clock", "fs", "model"]),
     ("slurm", &["model"]),
     ("steps", &["api", "clock", "inside", "model", "runtime", "signals", "slurm", "wire"]),
-    ("store", &["auth", "clock", "core::jobs", "model"]),
+    ("store", &["auth", "clock", "core::jobs", "fs", "model"]),
 ];
 
 /// What all parts may import, except the core and the model.

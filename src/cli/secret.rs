@@ -4,10 +4,10 @@
 //! daemon may belong to another user.
 
 use std::ffi::OsString;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::os::unix::ffi::OsStringExt as _;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
@@ -19,6 +19,7 @@ use crate::api::Code;
 use crate::best_effort;
 use crate::client::job::notify;
 use crate::client::user_folder;
+use crate::fs::create_private_folder;
 use crate::model::saved_text::decoded;
 use crate::model::secret::is_ours;
 use crate::model::shell_command::ShellCommand;
@@ -176,7 +177,7 @@ fn store(folder: &Path, name: &str, value: &[u8]) -> Result<(), Failure> {
     }
     let new = folder.join(format!("{name}.{}", rand::random::<u32>()));
     let write = || {
-        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+        create_private_folder(folder)?;
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
         file.write_all(value)?;
         file.sync_all()?;

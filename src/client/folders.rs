@@ -1,14 +1,15 @@
 //! The directories in which the commands of a user keep their state and their caches.
 
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::env;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::{env, fs, io};
 
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 
 use super::DEMO;
+use crate::fs::create_private_folder;
 
 /// A folder in which the commands of a user keep what they cannot make again.
 #[derive(Clone, Copy, Debug, strum::VariantArray)]
@@ -46,11 +47,6 @@ impl StateFolder {
         let home = user_folder("XDG_STATE_HOME", ".local/state");
         home.unwrap_or_else(|| "/.local/state".into()).join(name)
     }
-}
-
-/// Creates a folder and those above it, as far as they are missing, for this user alone.
-pub(crate) fn create_private_folder(folder: &Path) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)
 }
 
 /// One of the user's base directories: the value of its variable, or else its usual place in the

@@ -19,13 +19,14 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::folders::{StateFolder, create_private_folder, or_temporary};
+use super::folders::{StateFolder, or_temporary};
 use super::progress::Progress;
 use super::project::rule_log::VersionId;
 use crate::api::{JobView, SubmitAfter};
 use crate::best_effort;
 use crate::clock;
 use crate::content::hash;
+use crate::fs::create_private_folder;
 use crate::model::array::Indexes;
 use crate::model::cbor;
 use crate::model::id::JobId;

@@ -16,7 +16,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -36,6 +36,7 @@ use super::sender::{Sender, Senders};
 use super::serve::{Serve, opener};
 use crate::best_effort;
 use crate::clock;
+use crate::fs::create_private_folder;
 use crate::fs::lane::Lane;
 use crate::fs::permits::Permits;
 use crate::fs::space::Space;
@@ -134,7 +135,7 @@ impl Store {
             }
         }
         for name in ["contents", "manifests", "new", "ready", "senders", LISTS] {
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(root.join(name))?;
+            create_private_folder(root.join(name))?;
         }
         // On a full disk, every content counts as stored by an earlier daemon.
         let opened = file_time(&File::open(root.join("new"))?.into()).unwrap_or((i64::MAX, 0));

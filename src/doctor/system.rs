@@ -1,7 +1,6 @@
 //! Checks what tasks need of the system: namespaces, limits, a disk, and other programs.
 
 use std::fs;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, access};
@@ -14,6 +13,7 @@ use crate::best_effort;
 use crate::config::machine::is_on_nfs;
 use crate::config::systemd;
 use crate::daemon::explain_isolation;
+use crate::fs::create_private_folder;
 use crate::fs::space::Space;
 use crate::model::compat::reasons::Fault;
 use crate::model::compat::sentences::Sentence;
@@ -182,7 +182,7 @@ pub(super) fn try_namespaces() -> Result<(), String> {
         std::env::temp_dir().join(format!("gpuvine-doctor-{:016x}", rand::random::<u64>()));
     let tasks = folder.join("tasks");
     let tried = async {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&tasks)?;
+        create_private_folder(&tasks)?;
         let supervisors = SupervisorPool::new(std::env::current_exe()?, tasks.clone());
         supervisors.isolate(vec![folder.clone()]).await
     };

@@ -3,9 +3,8 @@
 //! The first line of the file is the [`digest`] of the key. Each further line is `own`, or a
 //! service as `OWNER_ID/NAME`. The keys of 0.2 have no such line.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
 use data_encoding::HEXLOWER;
@@ -15,6 +14,7 @@ use rand::rngs::SysRng;
 use crate::api::services::ServiceView;
 use crate::api::{ApiError, Code};
 use crate::best_effort;
+use crate::fs::create_private_folder;
 use crate::model::shell_command::ShellCommand;
 
 const PREFIX: &str = "gv-";
@@ -90,7 +90,7 @@ impl Keys {
         let mut secret = [0; 20];
         SysRng.try_fill_bytes(&mut secret).map_err(io::Error::other)?;
         let key = format!("{PREFIX}{name}-{}", HEXLOWER.encode(&secret));
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
+        create_private_folder(&self.0)?;
         let mut file = File::create_new(&path)?;
         let text = format!("{}\n{}\n", digest(&key, opened), opened.join("\n"));
         let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());

@@ -3,9 +3,8 @@
 //! Each name has a file with the id of its owner, as SSH remembers the key of a host.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io::{self, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
 use parking_lot::Mutex;
@@ -13,6 +12,7 @@ use parking_lot::Mutex;
 use crate::api::services::ServiceView;
 use crate::api::{ApiError, Code};
 use crate::best_effort;
+use crate::fs::create_private_folder;
 use crate::model::shell_command::ShellCommand;
 use crate::model::text::{printable, shorten};
 use crate::warnings;
@@ -88,7 +88,7 @@ impl Owners {
     /// Lets a name mean the service of this owner.
     pub(crate) fn choose(&self, name: &str, owner_id: &str) -> io::Result<()> {
         let folder = self.folder.as_ref().ok_or_else(|| io::Error::other("HOME is not set"))?;
-        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+        create_private_folder(folder)?;
         let new = folder.join(format!("new-{:x}", rand::random::<u64>()));
         let write = || {
             let mut file = fs::File::create_new(&new)?;

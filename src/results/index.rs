@@ -5,9 +5,9 @@
 //! spoils no other record. A lost record may cost a needless conflict, but never a file.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
+use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -23,6 +23,7 @@ use super::rule::Writer;
 use super::scope::Scope;
 use crate::best_effort;
 use crate::clock;
+use crate::fs::create_private_folder;
 use crate::fs::stamp::{FileTime, Stamp};
 use crate::model::cbor;
 use crate::model::files::{FileHash, hash_file, is_in_or_at};
@@ -295,7 +296,7 @@ impl ResultIndex {
     fn open_to_append(&self) -> io::Result<File> {
         File::options().append(true).open(&self.path).or_else(|_| {
             let folder = self.path.parent().ok_or(io::ErrorKind::InvalidInput)?;
-            DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+            create_private_folder(folder)?;
             let mut file = File::options().append(true).create(true).open(&self.path)?;
             file.write_all(Record::Coverage(Coverage::new(clock::wall())).line().as_bytes())?;
             Ok(file)

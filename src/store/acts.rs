@@ -6,12 +6,12 @@
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use super::log::Log;
 use super::{StoreError, atomic_file};
 use crate::auth::{Envelope, Page};
+use crate::fs::create_private_folder;
 use crate::model::cbor;
 use crate::model::time::WallTime;
 
@@ -64,7 +64,7 @@ impl ActFiles {
 
     fn create(&self, pages: &[StoredPage]) -> io::Result<Log> {
         let folder = self.folder();
-        fs::DirBuilder::new().mode(0o700).recursive(true).create(&folder)?;
+        create_private_folder(&folder)?;
         File::open(&self.state)?.sync_all()?;
         // A log without a commit counts as damaged.
         let empty = StoredPage::default();

@@ -5,7 +5,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use data_encoding::BASE64;
@@ -13,6 +13,7 @@ use zeroize::Zeroizing;
 
 use super::StoreError;
 use crate::best_effort;
+use crate::fs::create_private_folder;
 use crate::model::shell_command::ShellCommand;
 
 const HEAD: &str = "gpuvine-secret-1 ";
@@ -25,7 +26,7 @@ pub type Secret = Zeroizing<[u8; 32]>;
 /// # Errors
 /// If it cannot be created.
 pub fn make_folder(path: &Path) -> Result<(), StoreError> {
-    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+    let made = create_private_folder(path);
     made.map_err(|source| StoreError::File { path: path.to_owned(), source })
 }
 

@@ -5,7 +5,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use nix::sys::stat::Mode;
@@ -20,6 +20,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Printer;
 use crate::client::StateFolder;
 use crate::clock::{TRY_AGAIN, Wait};
+use crate::fs::create_private_folder;
 use crate::model::time::Duration;
 
 /// How long a process may take to close its ports.
@@ -32,7 +33,7 @@ impl StopPipe {
     pub(super) fn create(job: &str) -> Self {
         let create = || {
             let folder = folder()?;
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
+            create_private_folder(&folder)?;
             let path = folder.join(format!("{job}.{:08x}", rand::random::<u32>()));
             nix::unistd::mkfifo(&path, Mode::S_IRUSR | Mode::S_IWUSR)?;
             // With a writer of its own, the pipe never reports an end.

@@ -2,9 +2,9 @@
 //! cloned project cannot agree by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::client::job::JobOptions;
 use crate::client::{Error, StateFolder};
 use crate::content::hash;
+use crate::fs::create_private_folder;
 use crate::fs::stamp::Stamp;
 use crate::model::text::printable;
 
@@ -124,7 +125,7 @@ impl Consent {
     pub(super) fn save(&self, root: &Path) -> io::Result<()> {
         let file = file_for(root)?;
         let folder = file.parent().unwrap_or(&file);
-        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+        create_private_folder(folder)?;
 
         let new = file.with_extension(std::process::id().to_string());
         fs::write(&new, serde_json::to_vec_pretty(self)?)?;

@@ -8,7 +8,6 @@ use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -18,6 +17,7 @@ use crate::api::{JobView, Results};
 use crate::client::{Error, locked};
 use crate::content::sqlite::Database;
 use crate::content::{hash, side_files};
+use crate::fs::create_private_folder;
 use crate::fs::stamp::Stamp;
 use crate::model::cbor;
 use crate::model::files::{Entry, Kind, Manifest, database_of, is_in_or_at};
@@ -155,7 +155,7 @@ impl Registry {
 
     /// Opens a file in its folder, and creates both if necessary.
     fn create(&self, file: &Path) -> io::Result<File> {
-        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.folder);
+        let created = create_private_folder(&self.folder);
         created.and_then(|()| lockable().create(true).open(file)).map_err(|error| {
             let folder = self.folder.display();
             io::Error::other(format!("cannot write {folder}: {error}; set XDG_STATE_HOME"))

@@ -1,6 +1,5 @@
 //! The caches on a user's machine, and how long their entries stay.
 
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -10,6 +9,7 @@ use rustix::process::{Pid, test_kill_process};
 use crate::best_effort;
 use crate::client::folders::{or_temporary, user_folder};
 use crate::content::hash;
+use crate::fs::create_private_folder;
 use crate::fs::stamp::Stamp;
 use crate::model::time::Duration;
 
@@ -84,7 +84,7 @@ impl Cache {
     pub(super) fn create_and_prune(self, folder: &Path) -> io::Result<()> {
         let named =
             |error| io::Error::other(format!("cannot create {}: {error}", folder.display()));
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(named)?;
+        create_private_folder(folder).map_err(named)?;
         let with_age = |entry: fs::DirEntry| {
             let age = entry.metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default();
             Some((age, entry.path()))

@@ -13,8 +13,9 @@ use std::path::{Path, PathBuf};
 
 use super::scan::LeftOut;
 use crate::best_effort;
-use crate::client::{StateFolder, create_private_folder};
+use crate::client::StateFolder;
 use crate::content::hash;
+use crate::fs::create_private_folder;
 
 /// If more paths than this are listed but not ignored at present, the deleted ones are forgotten.
 const FORMER_MAX: usize = 10_000;

@@ -14,8 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use super::rules::GIT;
 use crate::best_effort;
-use crate::client::{StateFolder, create_private_folder};
+use crate::client::StateFolder;
 use crate::content::hash;
+use crate::fs::create_private_folder;
 use crate::model::cbor;
 
 /// So many versions of a project's rules are kept.

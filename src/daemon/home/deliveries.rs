@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::{Arc, Weak};
@@ -24,6 +23,7 @@ use crate::clock;
 use crate::config::Paths;
 use crate::core::node::snapshot::JobSnapshot;
 use crate::daemon::inbox::{Inbox, Request};
+use crate::fs::create_private_folder;
 use crate::fs::lane::Lane;
 use crate::fs::permits::Permits;
 use crate::model::backoff::Backoff;
@@ -111,7 +111,7 @@ impl Deliveries {
         let known = Mutex::new(known.into_iter().collect());
         let (store, places) = (Arc::downgrade(store), Permits::new(AT_ONCE));
         let early = Permits::new(AT_ONCE);
-        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(paths.dir.join(JOURNALS))?;
+        create_private_folder(paths.dir.join(JOURNALS))?;
         let as_user = AsUser { paths, program };
         let followers = Followers::new(as_user.clone());
         let this = Self(Arc::new(Shared {

@@ -2,7 +2,6 @@
 //! it. If that is gone before its work is done, as after a reboot, the daemon starts another one.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
@@ -13,6 +12,7 @@ use super::as_user::AsUser;
 use crate::api::disk::OutputFollower;
 use crate::api::{ApiError, Code};
 use crate::clock;
+use crate::fs::create_private_folder;
 use crate::fs::lane::Lane;
 use crate::model::backoff::Backoff;
 use crate::model::id::JobId;
@@ -92,7 +92,7 @@ impl Followers {
     async fn store(&self, (uid, job): Key, bytes: Option<Vec<u8>>) -> Result<(), ApiError> {
         let folder = self.as_user.paths.dir.join(FOLDER);
         let store = move || {
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
+            create_private_folder(&folder)?;
             let file = folder.join(format!("{job}.{uid}"));
             bytes.map_or_else(|| fs::remove_file(&file), |it| atomic_file::replace(&file, &it))
         };

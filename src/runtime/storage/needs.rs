@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
 use parking_lot::Mutex;
@@ -14,6 +13,7 @@ use parking_lot::Mutex;
 use super::task_state::{load, save};
 use crate::best_effort;
 use crate::clock;
+use crate::fs::create_private_folder;
 use crate::model::id::{JobId, NodeId};
 use crate::model::time::{Duration, Instant};
 
@@ -91,7 +91,7 @@ impl Needs {
     pub(crate) fn set(&self, home: NodeId, ids: &BTreeSet<JobId>) -> io::Result<()> {
         let ids: BTreeSet<JobId> = ids.iter().copied().take(IDS_MAX).collect();
         self.lists.lock().insert(home, List::new(ids.clone()));
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.folder)?;
+        create_private_folder(&self.folder)?;
         save(&self.folder.join(home.to_string()), &ids)
     }
 

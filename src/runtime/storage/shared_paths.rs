@@ -9,7 +9,7 @@ use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, chown};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, Dir, readlinkat, renameat, statat};
@@ -26,6 +26,7 @@ use super::work_folder::WorkFolder;
 use crate::best_effort;
 use crate::clock;
 use crate::fs::below::open_below;
+use crate::fs::create_private_folder;
 use crate::fs::walk::DEPTH_MAX;
 use crate::model::files::{side_file, split};
 use crate::model::id::JobId;
@@ -64,7 +65,7 @@ impl TaskFiles {
     pub(crate) async fn note_shared(&self, id: JobId) -> io::Result<()> {
         let notes = self.root.with_file_name(NOTES);
         let note = move || {
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(&notes)?;
+            create_private_folder(&notes)?;
             for old in fs::read_dir(&notes)?.flatten().map(|it| it.path()) {
                 if File::open(&old)
                     .and_then(|it| unused_for(&it, clock::wall()))

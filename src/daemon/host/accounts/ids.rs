@@ -5,10 +5,10 @@
 //! user. So each id is claimed in a folder that all daemons of the machine share, with a link that
 //! names its user. A user whose id is taken gets the next hash.
 
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::ops::{Range, RangeInclusive};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
+use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{Gid, Group, Uid, User};
@@ -16,6 +16,7 @@ use rustix::fs::{Access, AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, access, 
 
 use crate::best_effort;
 use crate::clock;
+use crate::fs::create_private_folder;
 use crate::model::id::MeshId;
 
 /// The ids of tasks, for users and for groups. They are above what systemd, SSSD and FreeIPA give
@@ -53,8 +54,7 @@ impl Ids {
             return Err("the daemon's user namespace has too few ids".into());
         }
         let is_usable = |folder: &PathBuf| {
-            DirBuilder::new().recursive(true).mode(0o700).create(folder).is_ok()
-                && access(folder, Access::WRITE_OK).is_ok()
+            create_private_folder(folder).is_ok() && access(folder, Access::WRITE_OK).is_ok()
         };
         let claims = [CLAIMS.into(), state.join("users")].into_iter().find(is_usable);
         let claims = claims.ok_or_else(|| format!("cannot write to {CLAIMS}"))?;

@@ -3,7 +3,6 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use axum::Json;
@@ -15,6 +14,7 @@ use crate::api::client::Edited;
 use crate::api::{ApiError, Code, Revision};
 use crate::daemon::http::jobs::{find, find_whole};
 use crate::daemon::http::{Api, Peer};
+use crate::fs::create_private_folder;
 use crate::fs::lane::Lane;
 use crate::model::time::WallTime;
 
@@ -37,7 +37,7 @@ impl Revisions {
     async fn keep(&self, name: String, value: impl Serialize) -> io::Result<()> {
         let (folder, bytes) = (self.folder.clone(), serde_json::to_vec(&value)?);
         let keep = move || {
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
+            create_private_folder(&folder)?;
             let file = folder.join(name);
             if !file.exists() {
                 remove_oldest(&folder)?;

@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 
 use crate::api::NodeRef;
 use crate::best_effort;
+use crate::fs::create_private_folder;
 use crate::model::id::NodeId;
 use crate::model::time::WallTime;
 
@@ -168,7 +169,7 @@ impl Folder {
         if !is_next || !is_valid || bytes.is_empty() {
             return Ok(end);
         }
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
+        create_private_folder(&self.0)?;
         if offset == 0 {
             self.prune(&COPY, start);
         }

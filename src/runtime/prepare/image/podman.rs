@@ -14,7 +14,7 @@
 use std::ffi::OsString;
 use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::OnceLock;
@@ -26,6 +26,7 @@ use super::login::Pull;
 use super::settings::Settings;
 use super::updates::Updates;
 use super::{Container, GpuDriver, NCCL_SETTINGS, namespaces, temporary_link};
+use crate::fs::create_private_folder;
 use crate::model::image::{RegistryLogin, is_archive, qualified, registry_of};
 use crate::model::platform::{Architecture, Requirements};
 use crate::runtime::environment::PATH;
@@ -314,7 +315,7 @@ fn podman(container: &Container, folder: &Path) -> io::Result<Command> {
     let run = Path::new(MEMORY).join(folder.file_name().unwrap_or_default());
     let places = [("--root", folder), ("--runroot", &run.join("run")), ("--tmpdir", &run)];
     for (option, place) in places {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(place)?;
+        create_private_folder(place)?;
         command.arg(option).arg(place);
     }
     command.args(["--storage-driver", "overlay"]);
