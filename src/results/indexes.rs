@@ -1,7 +1,7 @@
 //! Finds the index of a project's results. An index is named after the path of its project.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
@@ -139,7 +139,11 @@ pub(crate) fn start_index(root: &Path) {
     let similar = similar_projects(root);
     for (of, own) in KINDS.map(|of| (of, of(root))).iter().filter(|(_, own)| own.is_empty()) {
         let mut originals = latest_indexes(own.path().extension());
-        originals.extend(similar.iter().map(|other| of(other)));
+        for index in similar.iter().map(|other| of(other)) {
+            if originals.iter().all(|latest| latest.path() != index.path()) {
+                originals.push(index);
+            }
+        }
         for (path, common) in equal_results(root, &originals) {
             own.set_common(&path, common);
         }
@@ -163,12 +167,17 @@ pub(super) fn time_of_birth(root: &Path) -> Option<WallTime> {
 
 /// Whether another directory has most of the entries at the top of a project.
 pub(super) fn has_entries_of(root: &Path, other: &Path) -> bool {
-    let entries = root.read_dir().into_iter().flatten().flatten();
-    let names = entries.map(|entry| entry.file_name());
+    has_most_of(other, &top_entries(root))
+}
+
+fn has_most_of(directory: &Path, names: &BTreeSet<OsString>) -> bool {
+    2 * top_entries(directory).intersection(names).count() > names.len()
+}
+
+fn top_entries(root: &Path) -> BTreeSet<OsString> {
+    let names = root.read_dir().into_iter().flatten().flatten().map(|entry| entry.file_name());
     // The options of the new job may just have created the second folder.
-    let names = names.filter(|name| name != ".git" && name != OUTSIDE);
-    let (same, own): (Vec<_>, Vec<_>) = names.partition(|name| other.join(name).exists());
-    same.len() > own.len()
+    names.filter(|name| name != ".git" && name != OUTSIDE).collect()
 }
 
 /// The other projects that have most entries of this one. See [`follow_rename`] for their links.
@@ -177,7 +186,8 @@ fn similar_projects(root: &Path) -> BTreeSet<PathBuf> {
     let targets = entries.filter_map(|entry| fs::read_link(entry.path()).ok());
     // The links of jobs are relative.
     let projects = targets.filter(|other| other.is_absolute() && other != root && other.is_dir());
-    projects.filter(|other| has_entries_of(root, other)).collect()
+    let names = top_entries(root);
+    projects.filter(|other| has_most_of(other, &names)).collect()
 }
 
 /// The indexes with this extension that were written last, the latest first.
