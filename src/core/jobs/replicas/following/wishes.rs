@@ -15,7 +15,8 @@ use crate::model::time::Instant;
 impl Following {
     /// Whether the other home of a job has yet to confirm a change.
     pub(in crate::core::jobs::replicas) fn has_wishes(&self, job: JobId) -> bool {
-        self.jobs.get(&job).is_some_and(|it| it.known.is_some() && !it.wishes.is_empty())
+        let followed = self.jobs.get(&job);
+        followed.is_some_and(|followed| followed.known.is_some() && !followed.wishes.is_empty())
     }
 
     /// Repeats the wishes to the jobs of this node, which has just become the home.
@@ -41,7 +42,7 @@ impl Following {
     /// Notes a wish. It replaces an equal one, and a hold or a release replaces any earlier one.
     pub(super) fn wish(&mut self, job: JobId, wish: Wish) {
         let wishes = &mut self.jobs.entry(job).or_default().wishes;
-        let is_hold = |it: &Wish| matches!(it, Wish::Hold(_));
+        let is_hold = |wish: &Wish| matches!(wish, Wish::Hold(_));
         wishes.retain(|(_, old)| *old != wish && !(is_hold(old) && is_hold(&wish)));
         self.wished += 1;
         wishes.push((self.wished, wish));
@@ -58,7 +59,8 @@ impl Replicas {
         now: Instant,
         out: &mut Outbox<Effect>,
     ) {
-        let is_followed = self.following.jobs.get(&job).is_some_and(|it| it.known.is_some());
+        let is_followed =
+            self.following.jobs.get(&job).is_some_and(|followed| followed.known.is_some());
         // A server, too, may have been replaced while it was off, and not know that yet.
         if is_followed || self.entries.contains_key(&job) {
             self.following.wish(job, wish);
