@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Effect, HOLDERS, JobRecord, Replicas, Role, SHOWN_MAX, TAKE_OVER_MAX, record};
+use super::{Effect, Entry, HOLDERS, JobRecord, Replicas, Role, SHOWN_MAX, TAKE_OVER_MAX, record};
 use crate::model::id::{JobId, NodeId};
 use crate::model::outbox::Outbox;
 use crate::model::replica::{Ballot, Message, Replica};
@@ -144,18 +144,36 @@ impl Replicas {
                 && !is_outdated(*job, it.home)
                 && !self.retiring.released.contains(job)
         });
-        held.count() + self.ends_only_here().count()
+        let ends_on_their_way = self.entries.keys().filter(|job| self.is_end_on_its_way(**job));
+        held.count() + ends_on_their_way.count() + self.ends_only_here().count()
+    }
+
+    /// Whether a node is another one that is up and does not retire.
+    fn stays(&self, node: NodeId) -> bool {
+        node != self.first.node && self.up.contains(&node) && !self.retiring.has(node)
+    }
+
+    /// Whether this home has ended a job, and none of the holders that stay has confirmed that. A
+    /// standby refuses the write while that standby tries to relieve the home.
+    fn is_end_on_its_way(&self, job: JobId) -> bool {
+        let Some(Entry { writer, role: Role::Home, .. }) = self.entries.get(&job) else {
+            return false;
+        };
+        let staying = || writer.holders().all().filter(|node| self.stays(*node));
+        let has_write = |node| writer.written().is_some() && writer.message(node).is_none();
+
+        self.held.latest(job).is_some_and(|replica| replica.ended && !replica.owes_notification)
+            && staying().next().is_some()
+            && !staying().any(has_write)
     }
 
     /// The latest ended jobs of other submitters that no remaining server is known to store.
     fn ends_only_here(&self) -> impl Iterator<Item = (JobId, &Replica)> {
         let me = self.first.node;
-        let stays =
-            move |node: NodeId| node != me && self.up.contains(&node) && !self.retiring.has(node);
         self.held.ended().take(SHOWN_MAX).filter(move |(job, replica)| {
             replica.origin != me
                 && !replica.owes_notification
-                && !replica.holders.nodes.iter().copied().any(stays)
+                && !replica.holders.nodes.iter().any(|node| self.stays(*node))
                 && self.retiring.passed_on.get(job) != Some(&None)
         })
     }
