@@ -443,7 +443,11 @@ impl Replicas {
             }
             _ => {}
         }
+        let is_over = replica.ended && !replica.owes_notification;
         self.held.learn(me, job, replica);
+        if is_over {
+            self.forget_url(job, out);
+        }
         out.push(Effect::Tell(JobInput::Copy(record)));
     }
 
@@ -473,13 +477,7 @@ impl Replicas {
 
     fn lose(&mut self, job: JobId, why: &str, out: &mut Outbox<Effect>) {
         self.following.remove(job);
-        let is_former =
-            |replica: &Replica| replica.holders.all().all(|holder| holder != self.first.node);
-        if self.held.has_url(job) && self.held.latest(job).is_some_and(is_former) {
-            // The next check of that URL would bring the job back.
-            self.held.discard(job);
-            self.remember_ended(job, out);
-        }
+        self.forget_url(job, out);
 
         let why = format!("nobody knows what became of it: {why}");
         out.push(Effect::Tell(JobInput::CopyLost(job, why)));

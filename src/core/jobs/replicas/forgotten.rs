@@ -61,6 +61,23 @@ impl Replicas {
         self.look_later(now);
     }
 
+    /// Removes the register with a URL that a submitter has kept as a former holder, when the job
+    /// is over. A check of that URL would bring the job back, and may wait for a retired holder.
+    pub(super) fn forget_url(&mut self, job: JobId, out: &mut Outbox<Effect>) {
+        let is_former =
+            |replica: &Replica| replica.holders.all().all(|holder| holder != self.first.node);
+        if !self.held.has_url(job) || !self.held.latest(job).is_some_and(is_former) {
+            return;
+        }
+
+        self.held.discard(job);
+        self.remember_ended(job, out);
+        if self.entries.get(&job).is_some_and(|entry| entry.role == Role::Candidate) {
+            self.entries.remove(&job);
+            self.timers.set(job, None);
+        }
+    }
+
     /// Reads the register of a job that a former holder has with a URL. Holders take over anyway.
     fn read_to_relieve(
         &mut self,
