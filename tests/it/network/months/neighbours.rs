@@ -160,12 +160,16 @@ async fn an_earlier_flood_in_a_shared_path_is_not_blamed_on_an_idle_job() {
     let idle =
         submit(bob, &project(&mesh, "greedy"), "--out-shared runs", &gate.then("true")).await;
     reaches(bob, &idle, JobStatus::Running).await;
+    // If the flood fills the whole disk, alpha refuses submissions until its next check.
+    let ada = &mesh.nodes[0];
+    let failing = submit(ada, &project(&mesh, "project"), "--hold -G0 --node alpha", "false").await;
     misbehave(&mesh, "--out-shared runs", &filling(">> runs/dump"), "it was filling the disk")
         .await;
 
-    // The shortage ends, and then returns.
+    // The shortage ends, alpha sees that after a failure, and the shortage returns.
     std::fs::remove_file(ballast).unwrap();
-    let_node_look(&mesh).await;
+    ada.output(&["release", &failing]).await.unwrap();
+    reaches(ada, &failing, JobStatus::Failed).await;
     nearly_fill_disk(&mesh);
     let_node_look(&mesh).await;
 
