@@ -221,7 +221,7 @@ impl Submission {
         let mut record = Self::for_sync(job);
         record.overrides.extend(overrides);
 
-        create_private_folder(&folder())?;
+        create_private_folder(folder())?;
         let path = path_of(&folder(), job)?;
         let new = path.with_extension(format!("{:x}", rand::random::<u64>()));
         record.write_to(&new)?;
@@ -229,7 +229,7 @@ impl Submission {
     }
 
     fn write(&self, job: &str) -> io::Result<()> {
-        create_private_folder(&folder())?;
+        create_private_folder(folder())?;
         self.write_to(&path_of(&folder(), job)?)
     }
 
@@ -264,7 +264,7 @@ pub(crate) fn has_input() -> bool {
 pub(crate) async fn lock() -> io::Result<Option<Arc<File>>> {
     let path = folder().join("lock");
     let open = |()| File::options().append(true).create(true).open(&path);
-    match create_private_folder(&folder()).and_then(open) {
+    match create_private_folder(folder()).and_then(open) {
         Ok(lock) => Ok(Some(Arc::new(super::locked(lock).await))),
         Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => Ok(None),
         Err(error) => Err(io::Error::other(format!("cannot write {}: {error}", path.display()))),

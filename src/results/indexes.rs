@@ -269,7 +269,7 @@ fn follow_rename(root: &Path) {
 }
 
 fn create_link(link: &Path, root: &Path) -> io::Result<()> {
-    create_private_folder(&folder())?;
+    create_private_folder(folder())?;
     symlink(root, link)
 }
 

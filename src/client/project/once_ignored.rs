@@ -80,6 +80,6 @@ fn append<'a>(file: &Path, paths: impl Iterator<Item = &'a Vec<u8>>) -> io::Resu
         bytes.push(0);
     }
 
-    create_private_folder(&folder())?;
+    create_private_folder(folder())?;
     File::options().append(true).create(true).open(file)?.write_all(&bytes)
 }
