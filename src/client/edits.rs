@@ -212,7 +212,7 @@ impl Syncer {
             task.refresh(files).await?;
         }
         self.check_project(job)?;
-        let (project, mut changes) = self.scan(&job.id).await?;
+        let (project, mut changes) = self.scan(client, job).await?;
         self.leave_out_results(&mut changes, &files).await?;
 
         let mut synced = Synced::default();
@@ -283,15 +283,24 @@ impl Syncer {
     }
 
     /// Reads the project on another thread. Returns it with the changes for each task.
-    async fn scan(&mut self, job: &str) -> Result<(Editable, Vec<Manifest>), Error> {
+    async fn scan(
+        &mut self,
+        client: &Client,
+        job: &JobView,
+    ) -> Result<(Editable, Vec<Manifest>), Error> {
+        let is_from_here = match job.details.submitted_on.filter(|_| self.memory.is_none()) {
+            Some(node) => client.status().await?.node == node.to_string(),
+            None => false,
+        };
         let source = self.source.clone();
         let tasks = std::mem::take(&mut self.tasks);
         let stored = std::mem::take(&mut self.stored);
         let (memory, mut watcher) = (self.memory.take(), self.watcher.take());
-        let array_or_job = whole_job(job).to_owned();
+        let array_or_job = whole_job(&job.id).to_owned();
         let began = clock::now();
         let scan = spawn::blocking(move || {
-            let mut memory = memory.unwrap_or_else(|| Memory::of(&source.root, array_or_job));
+            let mut memory =
+                memory.unwrap_or_else(|| Memory::of(&source.root, array_or_job, is_from_here));
             let Task { state, common, .. } = tasks.first().unwrap_or(&stored);
             let read = Editable::read(&source, state, common, &mut memory).map(|project| {
                 if let Some(watcher) = &mut watcher {

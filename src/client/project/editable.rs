@@ -42,8 +42,8 @@ pub(in crate::client) struct Memory {
 }
 
 impl Memory {
-    pub(in crate::client) fn of(root: &Path, job: String) -> Self {
-        Self { hashes: Hashes::of(root), ignored: IgnoredBefore::of(root, job) }
+    pub(in crate::client) fn of(root: &Path, job: String, is_from_here: bool) -> Self {
+        Self { hashes: Hashes::of(root), ignored: IgnoredBefore::of(root, job, is_from_here) }
     }
 
     /// Removes from a scan the files that would take long to read, only to be refused then.

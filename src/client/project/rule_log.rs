@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::rules::GIT;
 use crate::best_effort;
-use crate::client::StateFolder;
+use crate::client::folders::{StateFolder, is_read_only, or_temporary};
 use crate::content::hash;
 use crate::fs::create_private_folder;
 use crate::model::cbor;
@@ -45,8 +45,13 @@ pub(crate) struct RuleLog {
 
 impl RuleLog {
     pub(crate) fn of(root: &Path) -> Self {
-        let name = format!("{}.rules", hash(root.as_os_str().as_bytes()));
-        Self::in_folder(StateFolder::Ignored.path().join(name))
+        Self::in_folder(or_temporary(usual_folder(root)))
+    }
+
+    /// The log of commands that may write to the home directory, if this command may not.
+    pub(super) fn read_only(root: &Path) -> Option<Self> {
+        let folder = usual_folder(root);
+        is_read_only(&folder).then(|| Self::in_folder(folder))
     }
 
     fn in_folder(folder: PathBuf) -> Self {
@@ -125,7 +130,14 @@ impl RuleLog {
     }
 }
 
+fn usual_folder(root: &Path) -> PathBuf {
+    StateFolder::Ignored.path().join(format!("{}.rules", hash(root.as_os_str().as_bytes())))
+}
+
 impl VersionId {
+    /// Stands for a version whose id is lost. No log has it.
+    pub(super) const LOST: Self = Self { position: 0, token: 1 };
+
     fn parse(name: &str) -> Option<Self> {
         let (position, token) = name.split_once('-')?;
         Some(Self { position: position.parse().ok()?, token: token.parse().ok()? })

@@ -60,6 +60,9 @@ impl SeenRules {
             self.versions.insert(id, Version::parse(root, files));
         }
 
+        if let Some(other) = RuleLog::read_only(root) {
+            self.add_stored(root, &other, other.after(self.start));
+        }
         if original != root {
             self.add_stored(root, &log, log.after(self.start));
             log = RuleLog::of(original);

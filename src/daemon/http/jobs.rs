@@ -338,6 +338,7 @@ pub(super) async fn submit(
     api.check(&peer.user, Action::Submit)?;
     let mut submit = super::submit::draft::parse(&body)?;
     submit.directory = Some(directory).filter(|directory| !directory.is_empty());
+    submit.details.submitted_on = submit.options().project_dir.map(|_| api.streams.me);
     let owner = services::account(&api, &peer).await;
     api.apply_caps(&mut submit, &owner)?;
     let after = awaited_jobs(&api, &peer, &submit.after).await?;

@@ -80,6 +80,8 @@ pub struct Details {
     pub(crate) new_files_root: Option<Box<str>>,
     /// Where those files are. Only the node on which the job was submitted knows that.
     pub(crate) new_files: Option<Box<DeliveryState>>,
+    /// The node on which it was submitted, if it has a project. `None` before 0.5.0.
+    pub(crate) submitted_on: Option<crate::model::id::NodeId>,
     /// The services that it calls.
     pub(crate) calls: Vec<String>,
     /// Whether it has `--pass-key`.

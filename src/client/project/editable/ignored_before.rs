@@ -33,12 +33,15 @@ pub(super) struct IgnoredBefore {
 }
 
 impl IgnoredBefore {
-    pub(super) fn of(root: &Path, job: String) -> Self {
+    /// `is_from_here` says that the job was submitted on this node.
+    pub(super) fn of(root: &Path, job: String, is_from_here: bool) -> Self {
         let record = Submission::for_sync(&job);
+        // Such a job has had a record with the start of its rules, unless 0.4 has submitted it.
+        let lost = (is_from_here && record.version.is_some()).then_some(VersionId::LOST);
         Self {
             job,
             paths: OnceIgnored::default(),
-            rules: SeenRules::of_job(root, record.rule_files, record.rules_before),
+            rules: SeenRules::of_job(root, record.rule_files, record.rules_before.or(lost)),
             overrides: record.overrides,
             tracked: Tracked::of(root),
         }

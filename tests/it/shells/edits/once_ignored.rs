@@ -216,6 +216,27 @@ async fn a_rule_does_not_end_when_the_stored_rules_are_deleted() {
     }
 }
 
+#[deadline::test]
+async fn a_rule_does_not_end_when_the_record_of_the_job_is_deleted_too() {
+    let mut desk = Desk::new(&[("notes/public", "1")]).await;
+    desk.start(&[]).await;
+    desk.write(".gitignore", "notes/");
+    desk.submit(&[], "true").await;
+    desk.write("notes/private", "2");
+    desk.delete(".gitignore");
+    std::fs::remove_dir_all(stored_rules(&desk)).unwrap();
+    std::fs::remove_dir_all(stored_rules(&desk).with_file_name("gpuvine-history")).unwrap();
+    let held = json!([["notes/private", "was_ignored"]]);
+    assert_eq!(desk.sync(&[]).await, json!([0, 0, held]));
+
+    desk.write("notes/named", "3");
+    assert_eq!(desk.sync(&["--include", "notes/named"]).await, json!([1, 0, held]));
+    desk.write("notes/named", "4");
+    assert_eq!(desk.sync(&[]).await, json!([1, 0, held]));
+    assert_eq!(desk.exec("cat notes/*").await, "41");
+    desk.mesh.stop().await.unwrap();
+}
+
 /// Dates the stored rules back, as if the clock had been wrong when they were stored.
 fn turn_back_the_clock(desk: &Desk) {
     let folder = stored_rules(desk);
