@@ -434,6 +434,25 @@ impl JobRecord {
         progress.unwanted.iter().filter_map(|position| array.indexes.get(*position)).collect()
     }
 
+    /// The indexes of the elements that a user has cancelled, and that `other` may still run.
+    pub(super) fn elements_cancelled_only_here(&self, other: &Self) -> Vec<u32> {
+        let (Some(array), Some(own), Some(other)) =
+            (&self.spec.array, &self.progress, &other.progress)
+        else {
+            return Vec::new();
+        };
+        // A rejection cancels elements, too.
+        let runs = own.cancelled_runs.iter().filter(|_| own.rejection.is_none());
+        let cancelled = runs.flat_map(|(first, count)| *first..first + count);
+        let may_run = |position: &u32| {
+            let mut batches = other.running.iter().map(BatchRecord::elements);
+            let is_taken = batches.any(|(first, count)| (first..first + count).contains(position));
+            other.is_open(*position) || is_taken && !other.unwanted.contains(position)
+        };
+        let missed = cancelled.chain(own.unwanted.iter().copied()).filter(may_run);
+        missed.filter_map(|position| array.indexes.get(position)).collect()
+    }
+
     /// Whether the user has cancelled the element at this position of an array, which a batch has.
     pub fn is_unwanted(&self, position: u32) -> bool {
         self.progress.as_ref().is_some_and(|progress| progress.unwanted.contains(&position))

@@ -30,6 +30,7 @@ mod mending;
 mod record;
 mod relieving;
 mod retiring;
+mod returning;
 mod standby;
 #[cfg(test)]
 mod tests;

@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::entry::Role;
 use super::record::record;
 use super::{Effect, HOLDERS, Replicas, TAKE_OVER_MAX};
-use crate::core::jobs::JobRecord;
 use crate::core::jobs::register::Register;
+use crate::core::jobs::{JobRecord, JobState};
 use crate::model::compat::sentences::Drain;
 use crate::model::id::{JobId, NodeId};
 use crate::model::outbox::Outbox;
@@ -282,7 +282,8 @@ impl Replicas {
     }
 
     /// Changes the record that a lost home has left. If this node may have missed writes, the job
-    /// may have started there. It is then held, unless its user has allowed a second start.
+    /// may have been started, held or cancelled there, and so is held. A service is not, and
+    /// neither is a running job whose user has allowed a second start.
     pub(super) fn inherit(&mut self, job: JobId, home: NodeId) {
         let is_exact = self.standby.in_touch.get(&home).is_some_and(|(since, written)| {
             let has_caught_up = |gone: &Instant| *gone >= *since + CATCHES_UP_WITHIN;
@@ -291,7 +292,8 @@ impl Replicas {
         let Some(entry) = self.entries.get_mut(&job).filter(|it| it.has_leapt) else { return };
         let JobRecord { epoch, held, spec, state, .. } = &mut *entry.record;
         *epoch = epoch.saturating_add(EPOCH_LEAP);
-        if !is_exact && !spec.leaves_lost_nodes() && !state.is_ended() {
+        let waits = matches!(state, JobState::Waiting { .. }) && spec.service().is_none();
+        if !is_exact && (waits || !spec.leaves_lost_nodes() && !state.is_ended()) {
             *held = true;
             spec.details_mut().may_have_run = true;
         }

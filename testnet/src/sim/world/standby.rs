@@ -48,7 +48,7 @@ impl World {
         let life = self.machines[lost].life;
         self.later(other, Duration::from_secs(15), move |world| {
             if world.machines[lost].life == life {
-                world.declare_lost(other, lost);
+                world.declare_lost(other, lost, false);
             }
         });
         let wait = Duration::from_millis(self.chance.random_range(15_000..60_000));
@@ -67,14 +67,14 @@ impl World {
     }
 
     /// `gpuvine lost` reaches a server.
-    pub(crate) fn declare_lost(&mut self, machine: usize, lost: usize) {
+    pub(crate) fn declare_lost(&mut self, machine: usize, lost: usize, was_cut_off: bool) {
         let (id, wall, mut out) = (self.machines[lost].id, self.wall(), Outbox::new());
         let here = &mut self.machines[machine];
         let local = here.clock.local(self.now);
         if here
             .node
             .as_mut()
-            .is_some_and(|node| node.declare_lost(id, false, local, wall, &mut out))
+            .is_some_and(|node| node.declare_lost(id, was_cut_off, local, wall, &mut out))
         {
             self.say(machine, "LOST", format_args!("n{lost}"));
         }

@@ -6,11 +6,16 @@ use rustix::process::{Pid, Signal, kill_process};
 use test_support::leftovers::belonging;
 
 use super::{GPU, Gate, misses, project, reaches, read, submit};
-use crate::support::{code, gpuvine, mesh, program, text};
+use crate::support::{code, gpuvine, mesh, mesh_of_users, program, text};
+
+const MACHINES: [(&str, &str); 3] = [("laptop", "none"), ("alpha", "cpu"), ("beta", GPU)];
 
 /// Alpha is the home of four jobs, and has no GPU. The first runs on beta.
 async fn with_queue() -> (Mesh, Gate, Vec<String>) {
-    let mesh = mesh(&[("laptop", "none"), ("alpha", "cpu"), ("beta", GPU)]).await;
+    queue_on(mesh(&MACHINES).await).await
+}
+
+async fn queue_on(mesh: Mesh) -> (Mesh, Gate, Vec<String>) {
     let (gate, folder, laptop) = (Gate::new(&mesh), project(&mesh, "project"), &mesh.nodes[0]);
     mesh.nodes[2].output(&["drain"]).await.unwrap();
     // The laptop chooses the home by what it knows.
@@ -205,6 +210,97 @@ async fn a_home_does_not_promise_to_repeat_the_change_of_a_job_from_another_node
     mesh.nodes[2].start(None).await.unwrap();
     gate.open();
     mesh.nodes[0].output(&["wait", &jobs[1]]).await.unwrap();
+    mesh.stop().await.unwrap();
+}
+
+/// Like [`with_queue`], but alpha is also the home of a service, whose id comes last. All machines
+/// belong to one user.
+async fn with_queue_and_service() -> (Mesh, Gate, Vec<String>) {
+    let machines = MACHINES.map(|(name, gpus)| (name, "ada", gpus));
+    let (mesh, gate, mut jobs) = queue_on(mesh_of_users(&machines).await).await;
+    let laptop = &mesh.nodes[0];
+    mesh.nodes[2].output(&["drain"]).await.unwrap();
+    let serve = ["serve", "-d", "--no-upload", "--name", "web", "-G0", "sleep", "1000"];
+    laptop.output(&serve).await.unwrap();
+    let service = laptop.until("alpha is the home of the service", |view| {
+        let service = view.jobs.iter().find(|job| job.name == "web" && job.home == "alpha")?;
+        Some(service.id.split('.').next()?.to_owned())
+    });
+    jobs.push(service.await.unwrap());
+    mesh.nodes[2].output(&["undrain"]).await.unwrap();
+    // The answer comes when both servers have stored the change.
+    mesh.nodes[1].output(&["hold", &jobs[1], &jobs[2], &jobs[3]]).await.unwrap();
+    (mesh, gate, jobs)
+}
+
+/// Declares alpha lost, and waits until beta is the home of these jobs.
+async fn replace_alpha(mesh: &Mesh, jobs: &[String]) {
+    let beta = &mesh.nodes[2];
+    misses(beta, "alpha").await;
+    beta.output(&["lost", "alpha"]).await.unwrap();
+    let has_all = |view: &View| {
+        let is_here = |id: &String| view.jobs.iter().any(|job| job.id == *id && job.home == "beta");
+        jobs.iter().all(is_here).then_some(())
+    };
+    beta.until("beta is the home", has_all).await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn what_a_server_has_cancelled_alone_stays_cancelled_after_it_was_lost() {
+    let (mut mesh, gate, jobs) = with_queue_and_service().await;
+    let (waiting, service) = (&jobs[1], &jobs[4]);
+    // The laptop would repeat what it hears of.
+    mesh.nodes[0].kill().await.unwrap();
+    mesh.nodes[2].kill().await.unwrap();
+    misses(&mesh.nodes[1], "beta").await;
+    mesh.nodes[1].output(&["cancel", waiting, service]).await.unwrap();
+    mesh.nodes[1].kill().await.unwrap();
+    mesh.nodes[2].start(None).await.unwrap();
+    replace_alpha(&mesh, &jobs).await;
+
+    mesh.nodes[1].start(None).await.unwrap();
+    let is_gone = |view: &View| {
+        let mut cancelled = view.jobs.iter().filter(|job| [waiting, service].contains(&&job.id));
+        cancelled.all(|job| job.state == JobStatus::Cancelled).then_some(())
+    };
+    mesh.nodes[2].until("beta has given up the cancelled jobs", is_gone).await.unwrap();
+    mesh.nodes[0].start(None).await.unwrap();
+    for job in [waiting, service] {
+        reaches(&mesh.nodes[0], job, JobStatus::Cancelled).await;
+    }
+    gate.open();
+    mesh.nodes[0].output(&["wait", &jobs[0]]).await.unwrap();
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_change_on_a_home_that_steps_down_takes_effect_unless_the_command_fails() {
+    let (mut mesh, gate, jobs) = with_queue_and_service().await;
+    mesh.nodes[1].kill().await.unwrap();
+    replace_alpha(&mesh, &jobs).await;
+    mesh.nodes[2].output(&["hold", &jobs[1], &jobs[2], &jobs[3]]).await.unwrap();
+    mesh.nodes[2].kill().await.unwrap();
+    mesh.nodes[1].start(None).await.unwrap();
+
+    let changes = [["cancel", &jobs[1]], ["cancel", &jobs[4]], ["release", &jobs[2]]];
+    let [_, alpha, beta] = &mut mesh.nodes[..] else { unreachable!() };
+    let commands = changes.iter().map(|change| gpuvine(alpha, change, b""));
+    let (outputs, started) = tokio::join!(futures::future::join_all(commands), beta.start(None));
+    started.unwrap();
+    for (change, output) in changes.iter().zip(outputs) {
+        if code(&output) != 0 {
+            let told = text(&output.stderr);
+            assert!(told.contains("try again when they do"), "{change:?}: {told}");
+            alpha.output(change).await.unwrap();
+        }
+    }
+
+    gate.open();
+    reaches(&mesh.nodes[0], &jobs[1], JobStatus::Cancelled).await;
+    reaches(&mesh.nodes[0], &jobs[4], JobStatus::Cancelled).await;
+    reaches(&mesh.nodes[0], &jobs[2], JobStatus::Succeeded).await;
     mesh.stop().await.unwrap();
 }
 
