@@ -43,9 +43,16 @@ fn nearly_fill_disk(mesh: &Mesh) {
 
 /// After each failure of a job, alpha looks at its disk.
 async fn let_node_look(mesh: &Mesh) {
-    let ada = &mesh.nodes[0];
-    let failing = submit(ada, &project(mesh, "project"), "-G0 --node alpha", "false").await;
-    reaches(ada, &failing, JobStatus::Failed).await;
+    let_fail(mesh, &held_failure(mesh).await).await;
+}
+
+async fn held_failure(mesh: &Mesh) -> String {
+    submit(&mesh.nodes[0], &project(mesh, "project"), "--hold -G0 --node alpha", "false").await
+}
+
+async fn let_fail(mesh: &Mesh, job: &str) {
+    mesh.nodes[0].output(&["release", job]).await.unwrap();
+    reaches(&mesh.nodes[0], job, JobStatus::Failed).await;
 }
 
 fn filling(place: &str) -> String {
@@ -161,15 +168,13 @@ async fn an_earlier_flood_in_a_shared_path_is_not_blamed_on_an_idle_job() {
         submit(bob, &project(&mesh, "greedy"), "--out-shared runs", &gate.then("true")).await;
     reaches(bob, &idle, JobStatus::Running).await;
     // If the flood fills the whole disk, alpha refuses submissions until its next check.
-    let ada = &mesh.nodes[0];
-    let failing = submit(ada, &project(&mesh, "project"), "--hold -G0 --node alpha", "false").await;
+    let failing = held_failure(&mesh).await;
     misbehave(&mesh, "--out-shared runs", &filling(">> runs/dump"), "it was filling the disk")
         .await;
 
     // The shortage ends, alpha sees that after a failure, and the shortage returns.
     std::fs::remove_file(ballast).unwrap();
-    ada.output(&["release", &failing]).await.unwrap();
-    reaches(ada, &failing, JobStatus::Failed).await;
+    let_fail(&mesh, &failing).await;
     nearly_fill_disk(&mesh);
     let_node_look(&mesh).await;
 
