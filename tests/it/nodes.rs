@@ -5,7 +5,7 @@ mod blocked_output;
 mod checksums;
 mod cuda;
 mod dead_disk;
-mod disk;
+pub(crate) mod disk;
 mod doctor;
 mod drain;
 pub(crate) mod nvml;

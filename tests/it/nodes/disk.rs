@@ -148,11 +148,11 @@ async fn a_node_with_a_full_disk_is_closed_until_there_is_room() {
     mesh.stop().await.unwrap();
 }
 
-/// Keeps a daemon from writing to a folder, until it is dropped.
-struct ReadOnly(PathBuf);
+/// Keeps programs from writing to a folder, until it is dropped.
+pub(crate) struct ReadOnly(PathBuf);
 
 impl ReadOnly {
-    fn new(folder: PathBuf) -> Option<Self> {
+    pub(crate) fn new(folder: PathBuf) -> Option<Self> {
         // Root ignores permissions.
         let is_done = if rustix::process::geteuid().is_root() {
             Command::new("mount").args(["--bind", "-o", "ro"]).args([&folder, &folder]).status()

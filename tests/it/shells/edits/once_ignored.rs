@@ -4,6 +4,8 @@ use gpuvine::api::JobStatus;
 use serde_json::json;
 
 use super::{Desk, WAITS};
+use crate::nodes::disk::ReadOnly;
+use crate::support::{skipped, text};
 
 #[deadline::test]
 async fn a_shell_follows_edits_but_gets_nothing_that_was_ignored() {
@@ -234,6 +236,35 @@ async fn a_rule_does_not_end_when_the_record_of_the_job_is_deleted_too() {
     desk.write("notes/named", "4");
     assert_eq!(desk.sync(&[]).await, json!([1, 0, held]));
     assert_eq!(desk.exec("cat notes/*").await, "41");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_rule_lasts_and_new_files_are_sent_with_a_read_only_home_directory() {
+    let desk = Desk::new(&[("notes/public", "1")]).await;
+    let home = desk.mesh.root().join("read-only");
+    std::fs::create_dir(&home).unwrap();
+    let Some(read_only) = ReadOnly::new(home.clone()) else {
+        skipped("a read-only home directory: cannot mount one");
+        return;
+    };
+    let in_sandbox = async |line: &[&str]| {
+        let mut command = desk.mesh.nodes[1].gpuvine(line);
+        command.env("XDG_STATE_HOME", &home).env("TMPDIR", desk.mesh.root());
+        text(&command.current_dir(&desk.root).output().await.unwrap().stdout)
+    };
+
+    let job = in_sandbox(&["submit", "-G0", "--node", "alpha", "--", "sh", "-c", WAITS]).await;
+    desk.ok(&["exec", job.trim(), "--", "true"]).await;
+    desk.write(".gitignore", "notes/");
+    in_sandbox(&["submit", "-G0", "--", "true"]).await;
+    desk.write("notes/private", "2");
+    desk.write("new.py", "3");
+    desk.delete(".gitignore");
+    in_sandbox(&["sync", job.trim()]).await;
+    assert_eq!(desk.ok(&["exec", job.trim(), "--", "sh", "-c", "cat notes/* *.py"]).await, "13");
+
+    drop(read_only);
     desk.mesh.stop().await.unwrap();
 }
 
