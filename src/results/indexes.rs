@@ -171,7 +171,7 @@ pub(super) fn has_entries_of(root: &Path, other: &Path) -> bool {
 }
 
 fn has_most_of(directory: &Path, names: &BTreeSet<OsString>) -> bool {
-    2 * top_entries(directory).intersection(names).count() > names.len()
+    2 * names.iter().filter(|name| directory.join(name).exists()).count() > names.len()
 }
 
 fn top_entries(root: &Path) -> BTreeSet<OsString> {
