@@ -47,6 +47,11 @@ impl Holders {
         self.nodes.iter().chain(before).copied()
     }
 
+    /// Whether a node stores the record.
+    pub(crate) fn has(&self, node: NodeId) -> bool {
+        self.nodes.contains(&node) || self.before.contains(&node)
+    }
+
     /// Whether nodes with this property can decide. Any two such groups have a node in common.
     pub fn agree(&self, agrees: impl Fn(&NodeId) -> bool) -> bool {
         let majority =

@@ -441,7 +441,7 @@ impl Replicas {
         let mut left = Vec::new();
         for (job, entry) in &self.entries {
             left.extend(entry.former.contains(&node).then_some(*job));
-            if entry.writer.holders().all().any(|holder| holder == node)
+            if entry.writer.holders().has(node)
                 && let Some(message) = entry.writer.message(node)
             {
                 out.push(Effect::Send(node, *job, message));

@@ -1,6 +1,7 @@
 //! Answers questions of other homes, and follows the answers of holders.
 
 use super::HOLDERS;
+use super::entry::Entry;
 use super::record::read;
 use super::{ENDED_TRIES, Effect, JobEffect, JobInput, Progress, REPEAT, REPLACE_AFTER};
 use super::{Register, Replicas, Role, record};
@@ -175,10 +176,15 @@ impl Replicas {
         }
     }
 
+    /// Removes the entry of a job, with its timer.
+    pub(super) fn stop_writing(&mut self, job: JobId) -> Option<Entry> {
+        self.timers.set(job, None);
+        self.entries.remove(&job)
+    }
+
     /// Another node is the home of a job.
     pub(super) fn step_down(&mut self, job: JobId, out: &mut Outbox<Effect>) {
-        self.entries.remove(&job);
-        self.timers.set(job, None);
+        self.stop_writing(job);
         self.following.remove(job);
         out.push(Effect::Tell(JobInput::Moved(job)));
     }
@@ -256,7 +262,7 @@ impl Replicas {
                     // That home may have an old disk, too, and no other holder may ask it.
                     self.doubted.insert(job, now + REPLACE_AFTER);
                 }
-                if is_stored_as_home && latest.holders.all().all(|holder| holder != me) {
+                if is_stored_as_home && !latest.holders.has(me) {
                     // No write replaces that register, and a restart would bring the job back.
                     out.push(Effect::Forget(job));
                 }
@@ -344,8 +350,7 @@ impl Replicas {
                 && (has_all || entry.tries > ENDED_TRIES)
         });
         if is_over {
-            self.entries.remove(&job);
-            self.timers.set(job, None);
+            self.stop_writing(job);
             self.following.remove(job);
         }
     }

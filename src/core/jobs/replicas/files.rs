@@ -60,7 +60,7 @@ impl Replicas {
     }
 
     fn holds(&self, replica: &Replica) -> bool {
-        replica.holders.all().any(|holder| holder == self.first.node)
+        replica.holders.has(self.first.node)
     }
 
     /// The files of all jobs that have not ended.

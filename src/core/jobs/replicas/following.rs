@@ -186,8 +186,7 @@ impl Replicas {
         out: &mut Outbox<Effect>,
     ) {
         let job = record.spec.id;
-        let before = self.entries.remove(&job);
-        self.timers.set(job, None);
+        let before = self.stop_writing(job);
         let latest = before.as_ref().map(|it| it.next.as_ref().map_or(&it.record, |(it, _)| it));
         record.cancelled |= latest.is_some_and(|latest| latest.cancelled);
         record.copy_of = Some(ballot);
@@ -217,7 +216,7 @@ impl Replicas {
         let is_spare = self.standby.spare(&self.up).contains(&node);
         let is_there = |followed: &Followed| {
             is_spare
-                || followed.holders.all().any(|holder| holder == node)
+                || followed.holders.has(node)
                 || self.standby.is_server(node) && followed.may_have_moved(&self.up, &self.retiring)
         };
         let jobs = jobs.iter_mut().filter(|(_, followed)| is_there(followed));
@@ -252,9 +251,7 @@ impl Replicas {
             }
             (Some(_), _) if followed.may_have_moved(&self.up, &self.retiring) => {
                 let others = self.servers_to_ask(followed.tries).into_iter();
-                asked.extend(
-                    others.filter(|node| followed.holders.all().all(|holder| holder != *node)),
-                );
+                asked.extend(others.filter(|node| !followed.holders.has(*node)));
             }
             (Some(_), _) => {}
             // Not before the latest write: it may cancel the job.
@@ -327,7 +324,7 @@ impl Replicas {
                 out.push(Effect::Job(JobEffect::Changed(job)));
             }
             Message::Unknown { known, has_ended } if known == followed.known => {
-                if is_from_home || followed.holders.all().any(|it| it == from) {
+                if is_from_home || followed.holders.has(from) {
                     followed.without_record.insert(from);
                 }
                 let is_lost =

@@ -64,8 +64,7 @@ impl Replicas {
     /// Removes the register with a URL that a submitter has kept as a former holder, when the job
     /// is over. A check of that URL would bring the job back, and may wait for a retired holder.
     pub(super) fn forget_url(&mut self, job: JobId, out: &mut Outbox<Effect>) {
-        let is_former =
-            |replica: &Replica| replica.holders.all().all(|holder| holder != self.first.node);
+        let is_former = |replica: &Replica| !replica.holders.has(self.first.node);
         if !self.held.has_url(job) || !self.held.latest(job).is_some_and(is_former) {
             return;
         }
@@ -73,8 +72,7 @@ impl Replicas {
         self.held.discard(job);
         self.remember_ended(job, out);
         if self.entries.get(&job).is_some_and(|entry| entry.role == Role::Candidate) {
-            self.entries.remove(&job);
-            self.timers.set(job, None);
+            self.stop_writing(job);
         }
     }
 
@@ -100,7 +98,7 @@ impl Replicas {
         out: &mut Outbox<Effect>,
     ) {
         let job = record.spec.id;
-        let is_former = record.holders.all().all(|holder| holder != self.first.node);
+        let is_former = !record.holders.has(self.first.node);
         if is_former && record.holders.are_mostly(&self.expelled) {
             // No majority can answer, and the record may be older than an end that this node knows.
             self.held.discard(job);
@@ -245,7 +243,7 @@ impl Replicas {
         let entry = self.entries.get(&job);
         let known = entry.map(|entry| entry.writer.holders());
         let known = known.or_else(|| Some(&self.held.latest(job)?.holders));
-        let is_holder = known.is_some_and(|holders| holders.all().any(|holder| holder == from));
+        let is_holder = known.is_some_and(|holders| holders.has(from));
         if from != self.first.node && is_holder && entry.is_none_or(|it| it.role != Role::Home) {
             self.doubted.remove(&job);
             self.held.discard(job);

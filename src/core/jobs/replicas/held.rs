@@ -73,7 +73,7 @@ impl Kept {
     }
 
     fn is_removable(&self, me: NodeId) -> bool {
-        let holds = |replica: &Replica| replica.holders.all().any(|holder| holder == me);
+        let holds = |replica: &Replica| replica.holders.has(me);
         self.latest().is_some_and(|replica| replica.ended || !holds(replica))
     }
 

@@ -206,7 +206,7 @@ impl Replicas {
         let is_settled = |entry: &&mut Entry| entry.record.holders.before.is_empty();
         let Some(entry) = self.entries.get_mut(&job).filter(is_settled) else { return };
         // Another home may have replaced this node as a holder, without reaching it.
-        let names_me = |holders: &Holders| holders.all().any(|node| node == self.first.node);
+        let names_me = |holders: &Holders| holders.has(self.first.node);
         if !names_me(&entry.record.holders)
             && self.held.latest(job).is_some_and(|stored| names_me(&stored.holders))
             && !entry.former.contains(&self.first.node)

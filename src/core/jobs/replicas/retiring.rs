@@ -104,7 +104,7 @@ impl Replicas {
         let me = self.first.node;
         if let Message::Accept { ballot, replica } = message
             && self.retiring.has(me)
-            && replica.holders.all().all(|node| node != me)
+            && !replica.holders.has(me)
             && self.held.latest(job).is_some_and(|known| known.secret == replica.secret)
             && self.held.get(job).and_then(|register| register.accepted()) < Some(*ballot)
         {
@@ -140,7 +140,7 @@ impl Replicas {
         };
         let held = self.held.in_need_of_home().filter(|(job, it)| {
             (!it.ended || it.owes_notification)
-                && it.holders.all().any(|node| node == me)
+                && it.holders.has(me)
                 && !is_outdated(*job, it.home)
                 && !self.retiring.released.contains(job)
         });
