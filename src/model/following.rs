@@ -36,7 +36,8 @@ pub enum Message {
     Ask {
         /// The write that the sender knows.
         known: Option<Ballot>,
-        /// The changes that were not confirmed yet. Their numbers only grow.
+        /// The changes that were not confirmed yet. Their numbers only grow. A former home
+        /// repeats its cancellations with the number 0.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         wishes: Vec<(u64, Wish)>,
         /// For an array: how many of its first batches the sender knows to have ended.

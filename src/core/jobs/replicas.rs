@@ -46,6 +46,7 @@ use self::held::Held;
 use self::record::replica;
 pub use self::record::{fits, owner, record};
 use self::retiring::Retiring;
+use self::returning::Replaced;
 use self::standby::Standby;
 use super::register::{Progress, Register, Writer};
 use super::{Effect as JobEffect, Input as JobInput, JobRecord};
@@ -115,6 +116,8 @@ pub struct Replicas {
     /// Jobs whose home is up again, and when to ask it whether it knows them: it may have an old
     /// disk.
     doubted: BTreeMap<JobId, Instant>,
+    /// Jobs whose new home lacks a cancellation that this node has stored.
+    replaced: BTreeMap<JobId, Replaced>,
     /// Ended jobs that users find here because their home was gone.
     shown: BTreeSet<JobId>,
     /// How many ended jobs others have sent that this home had forgotten.
@@ -150,6 +153,7 @@ impl Replicas {
             gone: BTreeMap::new(),
             expelled: BTreeSet::new(),
             doubted: BTreeMap::new(),
+            replaced: BTreeMap::new(),
             shown: BTreeSet::new(),
             reminded: 0,
             shown_max: SHOWN_MAX,

@@ -49,10 +49,9 @@ impl Replicas {
                 None => {}
             }
             self.note_release(job, &message);
-            let missed = match &message {
-                Message::Accept { replica, .. } => self.missed_cancellations(job, replica),
-                _ => Vec::new(),
-            };
+            if let Message::Accept { replica, .. } = &message {
+                self.note_successor(job, replica, now);
+            }
             match self.held.answer(me, from, job, message) {
                 Some(answer @ (Message::Conflict { .. } | Message::Ended)) => {
                     out.push(Effect::Send(from, job, answer));
@@ -64,7 +63,6 @@ impl Replicas {
                 None => {}
             }
             if is_write {
-                self.cancel_again(job, missed, now, out);
                 self.check_home(job, now, out);
                 self.take_back(job, now, out);
                 self.on_copied(job, now, out);
@@ -212,7 +210,7 @@ impl Replicas {
     ) {
         let me = self.first.node;
         if let Some(latest) = &latest {
-            self.insist(job, latest.home, self.missed_cancellations(job, latest));
+            self.note_successor(job, latest, now);
         }
         let relieves = self.entries.get(&job).and_then(|entry| entry.relieves);
         if let Some(ballot) = self.entries.get(&job).and_then(|it| it.writer.ballot_of_read())

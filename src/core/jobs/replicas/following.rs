@@ -282,6 +282,7 @@ impl Replicas {
         out: &mut Outbox<Effect>,
     ) {
         if let Message::Ask { known, wishes, .. } = &message {
+            self.on_old_cancellations(job, secret, wishes, out);
             self.on_asked((from, job, secret), *known, wishes, now, out);
             return;
         }

@@ -64,7 +64,8 @@ impl Replicas {
         self.stand_in_for_all(now, out);
         self.show_ended(out);
         self.ask_homes(now, out);
-        if is_left || !self.doubted.is_empty() {
+        self.repeat_cancellations(out);
+        if is_left || !self.doubted.is_empty() || !self.replaced.is_empty() {
             self.look_later(now);
         }
         self.hurry_for_retiring(now);

@@ -1,69 +1,96 @@
-//! A home of two may confirm a cancellation alone, and then be declared lost. When that server
-//! returns, it takes the job back from its successor in order to cancel the job again.
+//! One of two servers may confirm a cancellation alone, and then be declared lost. When that server
+//! returns, it repeats the cancellation to the job's new home.
 //!
-//! A hold needs no such step: the successor holds the jobs whose last writes it may have missed.
+//! A hold needs no such step: the new home holds the jobs whose last writes it may have missed.
 
-use super::{Effect, JobRecord, Replicas, record};
-use crate::core::jobs::register::Register;
-use crate::model::following::Wish;
-use crate::model::id::{JobId, NodeId};
+use super::following::wishes::input_for;
+use super::{Effect, JobRecord, Register, Replicas, Role, record};
+use crate::model::following::{Message, WISHES_MAX, Wish};
+use crate::model::id::JobId;
 use crate::model::outbox::Outbox;
 use crate::model::replica::Replica;
 use crate::model::time::Instant;
 
+/// The number of a repeated cancellation. A submitter numbers its own wishes from 1.
+const UNORDERED: u64 = 0;
+
+/// How often cancellations are sent to a home that is up. Only a holder sees that they have arrived.
+const TRIES_MAX: u32 = 120;
+
+/// A job whose home this node was.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Replaced {
+    /// The last record that this node has written.
+    own: Box<JobRecord>,
+    tries: u32,
+}
+
 impl Replicas {
-    /// The cancellations that this node has stored as the home, and that its partner's record lacks.
-    pub(super) fn missed_cancellations(&self, job: JobId, successor: &Replica) -> Vec<Wish> {
+    /// Keeps this node's record of a job, if the record of its partner lacks a cancellation.
+    pub(super) fn note_successor(&mut self, job: JobId, successor: &Replica, now: Instant) {
         let me = self.first.node;
         let is_replaced = |own: &&Replica| {
-            own.home == me && own.holders.partners(me).any(|partner| partner == successor.home)
+            own.home == me
+                && own.secret == successor.secret
+                && own.holders.partners(me).any(|partner| partner == successor.home)
         };
         let own = self.held.get(job).and_then(Register::replica).filter(is_replaced);
-        let records = own.filter(|_| !successor.ended).and_then(record);
-        let records = records.and_then(|own| Some((own, record(successor)?)));
-        records.map_or_default(|(own, later)| cancelled_only_in(&own, &later))
+        if let Some(own) = own.and_then(record)
+            && !missed_cancellations(&own, successor).is_empty()
+        {
+            self.replaced.insert(job, Replaced { own, tries: 0 });
+            self.look_later(now);
+        }
     }
 
-    /// Takes a job back after a write, if the stored record lacks these cancellations.
-    pub(super) fn cancel_again(
-        &mut self,
+    /// Sends each new home the cancellations that its record lacks.
+    pub(super) fn repeat_cancellations(&mut self, out: &mut Outbox<Effect>) {
+        self.replaced.retain(|job, Replaced { own, tries }| {
+            let Some(latest) = self.held.latest(*job) else { return false };
+            let missed = missed_cancellations(own, latest);
+            if !self.gone.contains_key(&latest.home) {
+                *tries += 1;
+                for wishes in missed.chunks(WISHES_MAX) {
+                    let wishes = wishes.iter().map(|wish| (UNORDERED, *wish)).collect();
+                    let message = Message::Ask { known: None, wishes, batches: 0 };
+                    out.push(Effect::Following(latest.home, *job, latest.secret, message));
+                }
+            }
+            !missed.is_empty() && *tries < TRIES_MAX
+        });
+    }
+
+    /// Fulfils those of these wishes that a former home repeats.
+    pub(super) fn on_old_cancellations(
+        &self,
         job: JobId,
-        missed: Vec<Wish>,
-        now: Instant,
+        secret: u64,
+        wishes: &[(u64, Wish)],
         out: &mut Outbox<Effect>,
     ) {
-        let stored = self.held.get(job).and_then(Register::replica);
-        let successor =
-            stored.filter(|stored| !missed.is_empty() && stored.home != self.first.node);
-        let Some((home, record)) = successor.and_then(|it| Some((it.home, record(it)?))) else {
+        let entry = self.entries.get(&job);
+        if !entry.is_some_and(|it| it.role == Role::Home && it.record.spec.secret == secret) {
             return;
-        };
+        }
 
-        self.entries.remove(&job);
-        self.read_register(record, now, out);
-        self.insist(job, home, missed);
-    }
-
-    /// Lets this node's read of the register replace that home, if the home has missed something.
-    pub(super) fn insist(&mut self, job: JobId, home: NodeId, missed: Vec<Wish>) {
-        let Some(entry) = self.entries.get_mut(&job).filter(|_| !missed.is_empty()) else { return };
-        entry.relieves = Some(home);
-        for wish in missed {
-            self.following.wish(job, wish);
+        for (number, wish) in wishes.iter().take(WISHES_MAX) {
+            if *number == UNORDERED && matches!(wish, Wish::Cancel { .. }) {
+                out.push(Effect::Tell(input_for(job, *wish)));
+            }
         }
     }
 }
 
-fn cancelled_only_in(own: &JobRecord, later: &JobRecord) -> Vec<Wish> {
+fn missed_cancellations(own: &JobRecord, successor: &Replica) -> Vec<Wish> {
+    let is_open = |later: &JobRecord| !later.cancelled && !later.state.is_ended();
+    let Some(later) = record(successor).filter(|later| is_open(later)) else { return Vec::new() };
     let cancel = |element| Wish::Cancel { element, now: false };
-    if later.cancelled {
-        Vec::new()
-    } else if own.cancelled {
+    if own.cancelled {
         vec![cancel(None)]
     } else if own.spec.service().is_some() {
-        // The successor may have given the index of a cancelled replica to one that serves.
+        // The new home may have given the index of a cancelled replica to one that serves.
         Vec::new()
     } else {
-        own.elements_cancelled_only_here(later).into_iter().map(Some).map(cancel).collect()
+        own.elements_cancelled_only_here(&later).into_iter().map(Some).map(cancel).collect()
     }
 }

@@ -145,12 +145,11 @@ fn lone_cancellation(story: &mut Story, before_return: fn(&mut World)) {
         whole.iter().all(|job| !waits(world, FIRST, *job) && !waits(world, SECOND, *job))
     });
     for array in arrays {
-        let home = [FIRST, SECOND].into_iter().find(|home| {
-            let record = own_record(&story.world, *home, array);
-            record.and_then(|record| record.progress.as_ref()?.is_cancelled(1)) == Some(true)
-        });
-        story.expect("the element is cancelled at the array's home", |_| home.is_some());
-        story.world.hold(home.unwrap_or(FIRST), array, false);
+        let records = [FIRST, SECOND].map(|server| own_record(&story.world, server, array));
+        let progress = records.into_iter().flatten().filter_map(|it| it.progress.as_ref());
+        let cancelled: Vec<_> = progress.map(|progress| progress.is_cancelled(1)).collect();
+        story.expect("the one home has cancelled the element", |_| cancelled == [Some(true)]);
+        story.world.hold(next_home(&story.world, array).unwrap_or(FIRST), array, false);
     }
 }
 

@@ -40,7 +40,7 @@ impl Following {
     }
 
     /// Notes a wish. It replaces an equal one, and a hold or a release replaces any earlier one.
-    pub(in crate::core::jobs::replicas) fn wish(&mut self, job: JobId, wish: Wish) {
+    pub(super) fn wish(&mut self, job: JobId, wish: Wish) {
         let wishes = &mut self.jobs.entry(job).or_default().wishes;
         let is_hold = |wish: &Wish| matches!(wish, Wish::Hold(_));
         wishes.retain(|(_, old)| *old != wish && !(is_hold(old) && is_hold(&wish)));
