@@ -67,7 +67,7 @@ pub(super) fn or_temporary(usual: PathBuf) -> PathBuf {
 }
 
 /// Whether the user may neither write to a folder nor create it.
-pub(super) fn is_read_only(folder: &Path) -> bool {
+fn is_read_only(folder: &Path) -> bool {
     let mut answers = folder.ancestors().map(|folder| access(folder, Access::WRITE_OK));
     let nearest = answers.find(|answer| *answer != Err(Errno::NOENT));
     matches!(nearest, Some(Err(Errno::ROFS | Errno::ACCESS)))

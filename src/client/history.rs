@@ -160,7 +160,10 @@ impl Submission {
 
     /// Reads the record of any job. It is empty if this machine has none.
     pub(crate) fn for_sync(job: &str) -> Self {
-        Self::read_any(&folder(), job).unwrap_or_else(Self::only_for_sync)
+        // The two folders differ if the home directory is read-only.
+        let folders = [folder(), StateFolder::History.path()];
+        let record = folders.iter().find_map(|folder| Self::read_any(folder, job));
+        record.unwrap_or_else(Self::only_for_sync)
     }
 
     /// All submissions, by the ids of their jobs. Blocks.

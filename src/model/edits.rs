@@ -110,6 +110,8 @@ pub(crate) enum Skipped {
     Changing,
     /// A rule has ignored it before. Only the client says this.
     WasIgnored,
+    /// The stored ignore rules are lost, so one of them may have covered it. The client says this.
+    RulesLost,
     /// The node could not write it.
     Failed(String),
 }

@@ -151,7 +151,7 @@ const fn reason(why: &Skipped) -> &'static str {
         Skipped::NotDeleted => "not_deleted",
         Skipped::TooLarge(_) => "too_large",
         Skipped::Changing => "changing",
-        Skipped::WasIgnored => "was_ignored",
+        Skipped::WasIgnored | Skipped::RulesLost => "was_ignored",
         Skipped::Failed(_) => "failed",
     }
 }
@@ -186,6 +186,10 @@ fn overwrite_command(inside: &Path, syncer: &Syncer, job: &str) -> ShellCommand 
 fn warning(path: &[u8], why: &Skipped, syncer: &Syncer, job: &str) -> String {
     let inside = Path::new(OsStr::from_bytes(path));
     let path = printable_bytes(path);
+    let include = || {
+        let sync = ShellCommand::new("gpuvine sync").arg(job).literal("--include");
+        sync.arg(local_path(inside, syncer))
+    };
     match why {
         Skipped::Conflict => {
             let copy = overwrite_command(inside, syncer, job);
@@ -203,10 +207,12 @@ fn warning(path: &[u8], why: &Skipped, syncer: &Syncer, job: &str) -> String {
         ),
         Skipped::Changing => format!("{path} has changed while it was sent: run the command again"),
         Skipped::WasIgnored => {
-            let sync = ShellCommand::new("gpuvine sync").arg(job).literal("--include");
-            let sync = sync.arg(local_path(inside, syncer));
-            format!("{path} was not sent, because it was ignored before; to send it: {sync}")
+            format!("{path} was not sent, because it was ignored before; to send it: {}", include())
         }
+        Skipped::RulesLost => format!(
+            "{path} was not sent, because the stored ignore rules are missing; to send it: {}",
+            include()
+        ),
         Skipped::Failed(why) => format!("cannot write {path} in the job: {why}"),
     }
 }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::rules::GIT;
 use crate::best_effort;
-use crate::client::folders::{StateFolder, is_read_only, or_temporary};
+use crate::client::folders::{StateFolder, or_temporary};
 use crate::content::hash;
 use crate::fs::create_private_folder;
 use crate::model::cbor;
@@ -48,10 +48,10 @@ impl RuleLog {
         Self::in_folder(or_temporary(usual_folder(root)))
     }
 
-    /// The log of commands that may write to the home directory, if this command may not.
-    pub(super) fn read_only(root: &Path) -> Option<Self> {
-        let folder = usual_folder(root);
-        is_read_only(&folder).then(|| Self::in_folder(folder))
+    /// The logs that count for a project. There are two if the home directory is read-only.
+    pub(super) fn all_of(root: &Path) -> Vec<Self> {
+        let folders = BTreeSet::from([usual_folder(root), or_temporary(usual_folder(root))]);
+        folders.into_iter().map(Self::in_folder).collect()
     }
 
     fn in_folder(folder: PathBuf) -> Self {
@@ -86,7 +86,7 @@ impl RuleLog {
     /// A version that was dropped or damaged may have had any rule, so it matches everything.
     pub(super) fn read(&self, id: VersionId) -> RuleFiles {
         let files = fs::read(self.path_of(id)).ok().and_then(|bytes| cbor::decode(&bytes).ok());
-        files.unwrap_or_else(|| vec![(GIT.into(), MATCH_ALL.into())])
+        files.unwrap_or_else(unknown_rules)
     }
 
     /// Stores the present rules unless they are the latest version, and returns their id.
@@ -128,6 +128,10 @@ impl RuleLog {
     fn path_of(&self, VersionId { position, token }: VersionId) -> PathBuf {
         self.folder.join(format!("{position}-{token}"))
     }
+}
+
+pub(super) fn unknown_rules() -> RuleFiles {
+    vec![(GIT.into(), MATCH_ALL.into())]
 }
 
 fn usual_folder(root: &Path) -> PathBuf {

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use ignore::gitignore::Gitignore;
 
 use super::git::ignore_file;
-use super::rule_log::{MATCH_ALL, RuleFiles, RuleLog, VersionId};
+use super::rule_log::{MATCH_ALL, RuleFiles, RuleLog, VersionId, unknown_rules};
 use super::rules::{GIT, outer_rule_files};
 use crate::model::order::Order as _;
 
@@ -52,30 +52,31 @@ impl SeenRules {
     /// submitted in `original`, of which this project may be a copy. Blocks.
     pub(super) fn update(&mut self, root: &Path, original: &Path, inner: &[PathBuf]) {
         let files = read_rules(root, inner);
-        let mut log = RuleLog::of(root);
-        let id = log.add(&files);
+        let id = RuleLog::of(root).add(&files);
         // The present rules also count if the log cannot be written.
         if files != self.present {
             self.present.clone_from(&files);
             self.versions.insert(id, Version::parse(root, files));
         }
 
-        if let Some(other) = RuleLog::read_only(root) {
-            self.add_stored(root, &other, other.after(self.start));
+        let mut logs = RuleLog::all_of(original);
+        // If the job's log was deleted, its start stands for all versions that are lost.
+        if let Some(lost) = self.start.filter(|start| !logs.iter().any(|log| log.has(*start))) {
+            self.versions.entry(lost).or_insert_with(|| Version::parse(root, unknown_rules()));
         }
         if original != root {
-            self.add_stored(root, &log, log.after(self.start));
-            log = RuleLog::of(original);
+            logs.extend(RuleLog::all_of(root));
         }
-        // If the job's log was deleted, its start stands for all versions that are lost.
-        let lost = self.start.filter(|start| !log.has(*start));
-        self.add_stored(root, &log, log.after(self.start).chain(lost));
+        for log in logs {
+            for id in log.after(self.start) {
+                self.versions.entry(id).or_insert_with(|| Version::parse(root, log.read(id)));
+            }
+        }
     }
 
-    fn add_stored(&mut self, root: &Path, log: &RuleLog, ids: impl Iterator<Item = VersionId>) {
-        for id in ids {
-            self.versions.entry(id).or_insert_with(|| Version::parse(root, log.read(id)));
-        }
+    /// Whether the rules since the submission are unknown.
+    pub(super) fn are_lost(&self) -> bool {
+        self.start.is_some_and(|start| self.versions.get(&start).is_some_and(Version::is_unknown))
     }
 
     /// The versions that ignore this path itself. The folders above the path do not count.
@@ -97,6 +98,10 @@ impl Version {
             ignore_file::parse(file.parent()?, &file, text).ok()
         });
         Self { rules: rules.collect(), files }
+    }
+
+    fn is_unknown(&self) -> bool {
+        self.files == unknown_rules()
     }
 
     fn ignores(&self, path: &Path, is_folder: bool) -> bool {

@@ -157,7 +157,7 @@ impl ReadOnly {
         let is_done = if rustix::process::geteuid().is_root() {
             Command::new("mount").args(["--bind", "-o", "ro"]).args([&folder, &folder]).status()
         } else {
-            Command::new("chmod").arg("u-w").arg(&folder).status()
+            Command::new("chmod").args(["-R", "u-w"]).arg(&folder).status()
         };
         is_done.unwrap().success().then(|| Self(folder))
     }
@@ -166,8 +166,8 @@ impl ReadOnly {
 impl Drop for ReadOnly {
     fn drop(&mut self) {
         let is_root = rustix::process::geteuid().is_root();
-        let [program, option] = if is_root { ["umount", "--lazy"] } else { ["chmod", "u+w"] };
-        let _ = Command::new(program).arg(option).arg(&self.0).status();
+        let line: &[&str] = if is_root { &["umount", "--lazy"] } else { &["chmod", "-R", "u+w"] };
+        let _ = Command::new(line[0]).args(&line[1..]).arg(&self.0).status();
     }
 }
 

@@ -79,7 +79,7 @@ impl IgnoredBefore {
                 was_ignored && !may_leave(Private::OnceIgnoredFile, asked)
             });
             let Some(topmost) = ignored.last() else { return true };
-            held.insert(topmost.to_vec(), Skipped::WasIgnored);
+            held.insert(topmost.to_vec(), self.reason());
             false
         });
 
@@ -107,7 +107,11 @@ impl IgnoredBefore {
                 && self.is_covered(source, path, ancestors(path))
                 && self.is_covered(source, path, unnamed)
         });
-        held.map(|entry| (entry.path.into_vec(), Skipped::WasIgnored)).collect()
+        held.map(|entry| (entry.path.into_vec(), self.reason())).collect()
+    }
+
+    fn reason(&self) -> Skipped {
+        if self.rules.are_lost() { Skipped::RulesLost } else { Skipped::WasIgnored }
     }
 
     /// Whether a rule has ignored this path, or a file of which it is a copy.

@@ -230,6 +230,8 @@ async fn a_rule_does_not_end_when_the_record_of_the_job_is_deleted_too() {
     std::fs::remove_dir_all(stored_rules(&desk).with_file_name("gpuvine-history")).unwrap();
     let held = json!([["notes/private", "was_ignored"]]);
     assert_eq!(desk.sync(&[]).await, json!([0, 0, held]));
+    let (_, _, told) = desk.call(&["sync", &desk.job]).await;
+    assert!(told.contains("the stored ignore rules are missing"), "{told}");
 
     desk.write("notes/named", "3");
     assert_eq!(desk.sync(&["--include", "notes/named"]).await, json!([1, 0, held]));
@@ -241,28 +243,30 @@ async fn a_rule_does_not_end_when_the_record_of_the_job_is_deleted_too() {
 
 #[deadline::test]
 async fn a_rule_lasts_and_new_files_are_sent_with_a_read_only_home_directory() {
-    let desk = Desk::new(&[("notes/public", "1")]).await;
-    let home = desk.mesh.root().join("read-only");
-    std::fs::create_dir(&home).unwrap();
-    let Some(read_only) = ReadOnly::new(home.clone()) else {
+    let mut desk = Desk::new(&[("notes/public", "1")]).await;
+    desk.start(&[]).await;
+    let home = desk.mesh.nodes[1].dir.with_extension("user");
+    let Some(read_only) = ReadOnly::new(home) else {
         skipped("a read-only home directory: cannot mount one");
         return;
     };
     let in_sandbox = async |line: &[&str]| {
         let mut command = desk.mesh.nodes[1].gpuvine(line);
-        command.env("XDG_STATE_HOME", &home).env("TMPDIR", desk.mesh.root());
-        text(&command.current_dir(&desk.root).output().await.unwrap().stdout)
+        command.env("TMPDIR", desk.mesh.root()).current_dir(&desk.root);
+        text(&command.output().await.unwrap().stdout)
     };
 
-    let job = in_sandbox(&["submit", "-G0", "--node", "alpha", "--", "sh", "-c", WAITS]).await;
-    desk.ok(&["exec", job.trim(), "--", "true"]).await;
+    let second = in_sandbox(&["submit", "-G0", "--node", "alpha", "--", "sh", "-c", WAITS]).await;
+    desk.ok(&["exec", second.trim(), "--", "true"]).await;
     desk.write(".gitignore", "notes/");
     in_sandbox(&["submit", "-G0", "--", "true"]).await;
     desk.write("notes/private", "2");
     desk.write("new.py", "3");
     desk.delete(".gitignore");
-    in_sandbox(&["sync", job.trim()]).await;
-    assert_eq!(desk.ok(&["exec", job.trim(), "--", "sh", "-c", "cat notes/* *.py"]).await, "13");
+    for job in [&desk.job, second.trim()] {
+        in_sandbox(&["sync", job]).await;
+        assert_eq!(desk.ok(&["exec", job, "--", "sh", "-c", "cat notes/* *.py"]).await, "13");
+    }
 
     drop(read_only);
     desk.mesh.stop().await.unwrap();
