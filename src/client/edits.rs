@@ -288,9 +288,10 @@ impl Syncer {
         client: &Client,
         job: &JobView,
     ) -> Result<(Editable, Vec<Manifest>), Error> {
-        let is_from_here = match job.details.submitted_on.filter(|_| self.memory.is_none()) {
-            Some(node) => client.status().await?.node == node.to_string(),
-            None => false,
+        let is_from_here = match job.details.submitted_on {
+            // Only the first scan needs the answer.
+            Some(node) if self.memory.is_none() => client.status().await?.node == node.to_string(),
+            _ => false,
         };
         let source = self.source.clone();
         let tasks = std::mem::take(&mut self.tasks);

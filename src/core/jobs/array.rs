@@ -220,6 +220,21 @@ impl ArrayProgress {
         self.retried.clear();
     }
 
+    /// The positions of the elements that a user has cancelled, as far as the record names them.
+    fn cancelled_by_user(&self) -> impl Iterator<Item = u32> {
+        // A rejection cancels elements, too.
+        let runs = if self.rejection.is_none() { &self.cancelled_runs[..] } else { &[] };
+        let ended = runs.iter().flat_map(|(first, count)| *first..first + count);
+        let stopped = self.running.iter().filter_map(BatchRecord::cancelled_element);
+        ended.chain(stopped).chain(self.unwanted.iter().copied())
+    }
+
+    /// Whether the element at this position waits, or a stored batch has it, and it is wanted.
+    fn may_run(&self, position: u32) -> bool {
+        let is_taken = self.running.iter().any(|batch| batch.may_run(position));
+        self.is_open(position) || is_taken && !self.unwanted.contains(&position)
+    }
+
     fn record_cancelled(&mut self, first: u32, count: u32) {
         self.cancelled += count;
         self.resumed.retain(|position, _| !(first..first + count).contains(position));
@@ -441,15 +456,7 @@ impl JobRecord {
         else {
             return Vec::new();
         };
-        // A rejection cancels elements, too.
-        let runs = own.cancelled_runs.iter().filter(|_| own.rejection.is_none());
-        let cancelled = runs.flat_map(|(first, count)| *first..first + count);
-        let may_run = |position: &u32| {
-            let mut batches = other.running.iter().map(BatchRecord::elements);
-            let is_taken = batches.any(|(first, count)| (first..first + count).contains(position));
-            other.is_open(*position) || is_taken && !other.unwanted.contains(position)
-        };
-        let missed = cancelled.chain(own.unwanted.iter().copied()).filter(may_run);
+        let missed = own.cancelled_by_user().filter(|position| other.may_run(*position));
         missed.filter_map(|position| array.indexes.get(position)).collect()
     }
 

@@ -34,6 +34,15 @@ impl BatchRecord {
     pub(super) fn elements(&self) -> (u32, u32) {
         (self.first, self.count)
     }
+
+    /// The position of its last element, if it was stopped in order to cancel that element.
+    pub(super) fn cancelled_element(&self) -> Option<u32> {
+        self.cancelled.then(|| (self.first + self.count).saturating_sub(1))
+    }
+
+    pub(super) fn may_run(&self, position: u32) -> bool {
+        !self.cancelled && (self.first..self.first + self.count).contains(&position)
+    }
 }
 
 impl JobRecord {

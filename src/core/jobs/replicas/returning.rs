@@ -14,7 +14,7 @@ use crate::model::time::Instant;
 /// The number of a repeated cancellation. A submitter numbers its own wishes from 1.
 const UNORDERED: u64 = 0;
 
-/// How often cancellations are sent to a home that is up. Only a holder sees that they have arrived.
+/// How often cancellations are sent to a home that is up. Only a holder sees them arrive.
 const TRIES_MAX: u32 = 120;
 
 /// A job whose home this node was.
@@ -29,13 +29,11 @@ impl Replicas {
     /// Keeps this node's record of a job, if the record of its partner lacks a cancellation.
     pub(super) fn note_successor(&mut self, job: JobId, successor: &Replica, now: Instant) {
         let me = self.first.node;
-        let is_replaced = |own: &&Replica| {
-            own.home == me
-                && own.secret == successor.secret
-                && own.holders.partners(me).any(|partner| partner == successor.home)
-        };
-        let own = self.held.get(job).and_then(Register::replica).filter(is_replaced);
-        if let Some(own) = own.and_then(record)
+        if let Some(stored) = self.held.get(job).and_then(Register::replica)
+            && stored.home == me
+            && stored.secret == successor.secret
+            && stored.holders.partners(me).any(|partner| partner == successor.home)
+            && let Some(own) = record(stored)
             && !missed_cancellations(&own, successor).is_empty()
         {
             self.replaced.insert(job, Replaced { own, tries: 0 });
@@ -82,10 +80,11 @@ impl Replicas {
 }
 
 fn missed_cancellations(own: &JobRecord, successor: &Replica) -> Vec<Wish> {
-    let is_open = |later: &JobRecord| !later.cancelled && !later.state.is_ended();
-    let Some(later) = record(successor).filter(|later| is_open(later)) else { return Vec::new() };
+    let Some(later) = record(successor) else { return Vec::new() };
     let cancel = |element| Wish::Cancel { element, now: false };
-    if own.cancelled {
+    if later.cancelled || later.state.is_ended() {
+        Vec::new()
+    } else if own.cancelled {
         vec![cancel(None)]
     } else if own.spec.service().is_some() {
         // The new home may have given the index of a cancelled replica to one that serves.
