@@ -223,3 +223,38 @@ impl JobRecord {
         batches.into_iter().filter_map(record).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::jobs::WaitReason;
+    use crate::core::jobs::array::ArrayProgress;
+
+    /// An array of six elements, whose first three are in a batch.
+    fn with_batch(cancelled: bool) -> ArrayProgress {
+        let mut progress = ArrayProgress::new(6);
+        let (first, count, tries) = progress.take(3).unwrap();
+        progress.running.push(BatchRecord {
+            id: JobId::from_bits(1),
+            first,
+            count,
+            last_from: None,
+            tries,
+            attempt: Attempt(1),
+            state: JobState::Waiting { reason: WaitReason::NoController },
+            cancelled,
+            temporary_nodes: Vec::new(),
+        });
+        progress
+    }
+
+    #[test]
+    fn only_an_earlier_record_may_run_the_cancelled_elements() {
+        let (earlier, mut later) = (with_batch(false), with_batch(true));
+        assert!(later.cancel(4) && later.cancel_later(1));
+
+        assert_eq!(Vec::from_iter(later.cancelled_by_user()), [4, 2, 1]);
+        assert!(later.cancelled_by_user().all(|position| earlier.may_run(position)));
+        assert!(later.cancelled_by_user().all(|position| !later.may_run(position)));
+    }
+}
